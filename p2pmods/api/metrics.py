@@ -140,6 +140,9 @@ class Metrics:
             files.add_metric([source], traffic.files)
             size.add_metric([source], traffic.bytes)
         yield from (files, size)
+        deltas = store.deltas_since_start
+        yield CounterMetricFamily("p2pmods_delta_downloads", "Zips served that came by delta download", deltas.files)
+        yield CounterMetricFamily("p2pmods_delta_saved_bytes", "Bytes that delta downloads saved", deltas.bytes)
         yield CounterMetricFamily(
             "p2pmods_requests",
             "HTTP requests handled",

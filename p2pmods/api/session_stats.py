@@ -47,6 +47,7 @@ class SessionStats:
     # Maps each file served to its source, its size and whether it is verified.
     _files: dict[FileKey, tuple[SourceKind, int, bool]] = field(default_factory=dict)
     _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
+    _delta_savings: dict[FileKey, int] = field(default_factory=dict)  # bytes of each zip that were not downloaded
     _targets: set[str] = field(default_factory=set)
     _prefetched: dict[FileKey, int] = field(default_factory=dict)
     _missing: dict[str, FailedDownload] = field(default_factory=dict)
@@ -66,6 +67,7 @@ class SessionStats:
         """Count the files recorded so far, and everything recorded from now on, toward `other`."""
         other._files, other._cached_report, self.parent = self._files | other._files, None, other
         other.packages += self.packages
+        other._delta_savings |= self._delta_savings
 
     def record(self, result: FetchResult, *, pinned: bool) -> None:
         """Record a file that was served. `pinned` means that the command's go.sum lists its hash."""
@@ -77,6 +79,8 @@ class SessionStats:
             if result.source is SourceKind.PEER and result.provider:
                 stats.providers.add(result.provider)
                 stats._provider_by_file.setdefault(result.key, result.provider)
+            elif result.source is SourceKind.UPSTREAM and result.delta is not None:
+                stats._delta_savings.setdefault(result.key, result.delta.saved)
 
     def record_package(self, teammate: str) -> None:
         """Record a compiled package that was downloaded from `teammate`."""
@@ -145,12 +149,12 @@ class SessionStats:
 
     def progress(self) -> ProgressReport:
         """Return the pending requests, oldest first, and the totals so far. This is cheap even for many files."""
-        files = self._files.copy()
+        saved, files = sum(self._delta_savings.copy().values()), self._files.copy()
         return {
             "awaited": self._pending[:MAX_NAMES_IN_SUMMARY],
             "modules": len({key.module for key in files}),
             "zip_count": sum(key.kind is FileKind.ZIP for key in files),
-            "bytes": sum(size for _, size, _ in files.values()),
+            "bytes": sum(size for _, size, _ in files.values()) - saved,
         }
 
     def served_files(self) -> list[tuple[str, str, str, int]]:
@@ -167,6 +171,7 @@ class SessionStats:
             "sources": report["sources"],
             "zips": _without_verification(report["zips"]),
             "go_mods": _without_verification(report["go_mods"]),
+            "deltas": report["deltas"],
             "private": report["private"],
             "missing": report["missing"][:MAX_NAMES_IN_SUMMARY],
             "waited_s": round(self._total_wait, 3),
@@ -178,7 +183,7 @@ class SessionStats:
         A module is attributed to the source of its zip, or else of its go.mod. Modules whose paths are not
         `is_public` can never be verified, so they count as `private` and not as `unproven`.
         """
-        files, prefetched = self._files.copy(), self._prefetched.copy()
+        deltas, files, prefetched = self._delta_savings.copy(), self._files.copy(), self._prefetched.copy()
         unused_sizes = [size for key, size in prefetched.items() if key not in files]
         sources: dict[str, SourceCounts] = {}
         source_by_module: dict[tuple[str, str], SourceKind] = {}
@@ -216,6 +221,7 @@ class SessionStats:
             "sources": sources,
             "zips": count(zips),
             "go_mods": count(go_mods),
+            "deltas": {"files": len(deltas), "bytes": sum(deltas.values())},
             "private": sum(path in private for path, _ in source_by_module),
             "unproven": sum(not proven and key.module.path not in private for key, (_, _, proven) in files.items()),
             "missing": self._without_probes(files, self._missing.copy()),

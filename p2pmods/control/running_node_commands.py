@@ -100,6 +100,7 @@ class NodeCommands(StoreCommands):
             "given": self.mesh_commands.upload_totals(),
             "hints": current_node_selector(),
             "traffic": {name: traffic_report(traffic) for name, traffic in self.store.traffic_since_start().items()},
+            "deltas": traffic_report(self.store.savings.deltas(since_start=True)),
             "upstream": {
                 "state": upstream.state,
                 "asked": upstream.is_tried,

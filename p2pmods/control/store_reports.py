@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.alarms.kinds import alarm_kind, alarm_subject
@@ -72,10 +73,15 @@ def status_report(
         "quarantined": statistics.quarantined,
         "traffic": {name: traffic_report(traffic) for name, traffic in statistics.traffic.items()},
         "given": traffic_report(statistics.uploaded),
+        "deltas": traffic_report(statistics.deltas),
         "today": {
             name: traffic_report(statistics.traffic_today.get(name, FileTraffic())) for name in statistics.traffic
         },
-        "saved_today": {"peers": traffic_report(saved.peers), "cache": traffic_report(saved.cache)},
+        "saved_today": {
+            "peers": traffic_report(saved.peers),
+            "cache": traffic_report(saved.cache),
+            "deltas": traffic_report(saved.deltas),
+        },
         "commands": [],
         "upstream": {"state": "offline"},
         "peers": [],
@@ -93,7 +99,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
 
     `cooldown` is the result of `Cooldown.report`.
     """
-    files = [_file(stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
+    files = [_file(store, stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
     pinned: list[PinnedFileReport] = [
         {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_report(file.source)}
         for file in store.pinned.files_for(module)
@@ -202,12 +208,12 @@ def alarm_json(alarm: Alarm) -> AlarmSummary:
     }
 
 
-def _file(stored: StoredFile) -> FileReport:
+def _file(store: Store, stored: StoredFile) -> FileReport:
     return {
         "name": stored.key.kind.value,
         "sha256": stored.sha256,
         **stored.to_json(),
-        "source": source_report(stored.source),
+        "source": source_report(replace(stored.source, delta=store.delta_of(stored))),
         "proven": stored.proven,
     }
 

@@ -57,6 +57,11 @@ def is_untouched(report: StatusReport, go: GoReport) -> bool:
     return report["node_id"] is None and not go["set_up"] and not teams(report.get("swarms", []))
 
 
+def is_server(report: StatusReport) -> bool:
+    """Return whether the node serves other machines, so that the `go` command on this one need not use it."""
+    return "https" in report or report.get("serves_remote", False)
+
+
 def verdict(report: StatusReport, go: GoReport) -> VerdictReport:
     """Sum up `report`. A stopped node that the next request would start counts as working."""
     is_available = report["api"] is not None or report.get("starts_on_demand", False)
@@ -65,13 +70,14 @@ def verdict(report: StatusReport, go: GoReport) -> VerdictReport:
         text = "p2pmods is not set up yet." if is_untouched(report, go) else "p2pmods is not running."
         return {"ok": False, "text": text, "attention": attention}
     state = "is running" if report["api"] else "starts on demand"
-    is_used = go["uses_node"] or "https" in report  # A server's clients are on other machines.
+    is_used = go["uses_node"] or is_server(report)
     if not is_used:
         text = f"p2pmods {state}, but `go` does not use it."
     elif count := len(attention):
         text = f"p2pmods {state}, but {count} {'thing needs' if count == 1 else 'things need'} attention."
     else:
-        text = f"p2pmods {state}, and {'`go` uses it' if go['uses_node'] else 'serves clients over HTTPS'}."
+        clients = "clients over HTTPS" if "https" in report else "clients on other machines"
+        text = f"p2pmods {state}, and {'`go` uses it' if go['uses_node'] else f'serves {clients}'}."
     return {"ok": is_used and not attention, "text": text, "attention": attention}
 
 

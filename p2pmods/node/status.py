@@ -72,6 +72,7 @@ class StatusReporter:
             "all_peers": [peer_summary(peer) for peer in core.swarms.commands.peers_in_all_swarms()],
             "failures": [failure.to_json() for failure in failures],
             "private": core.privacy.to_json(),
+            "serves_remote": not config.listen.is_loopback,
             "rules": core.rules.report(),
             "share": None if share is None else share.report(),
             "health": health_report(upstream, core.swarms.meshes()),

@@ -32,6 +32,7 @@ class LiveReport(TypedDict):
     given: UploadTotals
     hints: tuple[str, str]  # the text before and after `p2pmods COMMAND` that selects this node
     traffic: dict[str, TrafficReport]  # since the node started
+    deltas: TrafficReport  # delta downloads since the node started, and the bytes of `traffic` that they saved
     upstream: LiveUpstream
     commands: list[CommandReport]
     swarms: NotRequired[list[SwarmReport]]

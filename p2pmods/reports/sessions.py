@@ -3,6 +3,7 @@
 from typing import NotRequired, TypedDict
 
 from p2pmods.reports.build_cache import CommandPackages
+from p2pmods.reports.common import TrafficReport
 
 
 class OpenedSession(TypedDict):
@@ -20,7 +21,7 @@ class ProgressReport(TypedDict):
     awaited: list[str]  # pending requests, oldest first
     modules: int
     zip_count: NotRequired[int]
-    bytes: int
+    bytes: int  # without those that delta downloads saved
     outage: NotRequired[str]  # describes an upstream outage, or is empty
 
 
@@ -75,6 +76,7 @@ class DownloadTotals(TypedDict):
     sources: dict[str, SourceCounts]
     zips: NotRequired[FileCounts]  # the versions that `go` reports as downloads
     go_mods: NotRequired[FileCounts]  # the versions of which it needed only go.mod
+    deltas: NotRequired[TrafficReport]  # the zips that came by delta download, and how many of `bytes` that saved
 
 
 class DownloadSummary(DownloadTotals):

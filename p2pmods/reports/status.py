@@ -140,6 +140,7 @@ class SavedReport(TypedDict):
 
     peers: TrafficReport  # files that came from peers instead of the upstream
     cache: TrafficReport  # files that a build got from the cache
+    deltas: NotRequired[TrafficReport]  # zips that came by delta download, and the bytes that this saved
 
 
 class GoReport(TypedDict):
@@ -160,7 +161,7 @@ class AttentionItem(TypedDict):
 class VerdictReport(TypedDict):
     """The summary with which `status` and the dashboard begin."""
 
-    ok: bool  # whether the node is running, `go` uses it (or it serves HTTPS) and nothing needs attention
+    ok: bool  # whether the node is running, `go` uses it (or it is a server) and nothing needs attention
     text: str
     attention: list[AttentionItem]  # the most important first
 
@@ -178,6 +179,7 @@ class StatusReport(TypedDict):
     quarantined: int
     traffic: dict[str, TrafficReport]  # files served to clients, by source kind, over all runs
     given: TrafficReport  # files uploaded to peers, over all runs
+    deltas: NotRequired[TrafficReport]  # delta downloads over all runs, and the bytes of `traffic` that they saved
     today: NotRequired[dict[str, TrafficReport]]  # `traffic` since midnight
     saved_today: NotRequired[SavedReport]
     commands: NotRequired[list[CommandReport]]  # newest first
@@ -201,5 +203,6 @@ class StatusReport(TypedDict):
     sumdb: NotRequired[SumdbReport]
     compiled: NotRequired[BuildCacheTraffic]
     https: NotRequired[HttpsReport]  # only if `tls_cert` is set
+    serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]
     bucket: NotRequired[BucketReport]  # only if a bucket is configured

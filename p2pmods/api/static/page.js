@@ -214,7 +214,7 @@ function drawVerdict({ ok, text, attention }) {
 /** Return the node's verdict, with the advice that `p2pmods status` gives on a machine that is not set up. */
 function verdict() {
   const { ok, text, attention } = status.verdict;
-  if (status.go.uses_node || status.go.set_up || status.https) return status.verdict;
+  if (status.go.uses_node || status.go.set_up || status.https || status.serves_remote) return status.verdict;
   const setup = hint(teams().some((team) => team.patterns) ? "setup --strict" : "setup");
   const advice = {
     text: "GOPROXY in Go's env file does not begin with this node",
@@ -225,17 +225,19 @@ function verdict() {
 
 /** Return the traffic since the node started, or that of all time if there has been none. */
 function totalTraffic() {
-  const split = ({ peer, upstream, vcs }) => ({ fromPeers: peer.bytes, fromUpstream: upstream.bytes + vcs.bytes });
+  const split = ({ traffic: { peer, upstream, vcs }, deltas }) => {
+    return { fromPeers: peer.bytes, fromUpstream: upstream.bytes + vcs.bytes - deltas.bytes, saved: deltas.bytes };
+  };
   const { received, given, peers } = live.compiled;
   const amounts = {
-    ...split(live.traffic),
+    ...split(live),
     packages: received.packages,
     uploaded: live.given.bytes,
     uploadedPackages: given.packages,
   };
   if (!Object.values(amounts).some(Boolean)) {
     const packages = status.build_cache?.taken.packages ?? 0;
-    return { ...split(status.traffic), packages, uploaded: status.given.bytes, senders: "peers", recipients: "peers" };
+    return { ...split(status), packages, uploaded: status.given.bytes, senders: "peers", recipients: "peers" };
   }
   // The list of peers lacks those that have left, so the bytes decide whether only teammates were involved.
   const isAllTeam = (direction, bytes) =>
@@ -289,7 +291,8 @@ function drawHeadline() {
   const since = totals.isSinceStart || !(downloaded || fromUpstream || uploaded)
     ? `The node started ${duration(status.uptime_s)} ago.`
     : "Nothing has been downloaded or uploaded since the node started.";
-  $("lead").textContent = `${since} ${presence}`;
+  const saved = totals.saved ? `Delta downloads saved ${size(totals.saved)}. ` : "";
+  $("lead").textContent = `${saved}${since} ${presence}`;
 }
 
 /** List each team with what it shares, and say whether machines outside the teams can connect. */
@@ -455,6 +458,7 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
     el("span.in", `from ${count(compiled.peers, "teammate")}`),
   ];
   const [first, second] = files.count || !packages ? [modules, packages] : [packages];
+  const saved = rest.deltas.files > 0 && el("span.line", `delta downloads saved ${size(rest.deltas.bytes)}`);
   const failure = ({ name: file, reason }) =>
     reason.startsWith(displayName(file).replace(/\.(mod|zip)$/, ""))
       ? reason
@@ -462,7 +466,7 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
-    el("span.now", first, time, second && el("span.line", second)),
+    el("span.now", first, time, second && el("span.line", second), saved),
     el("small.wide", `${when} · ${directory}`),
     missing.slice(0, 1).map((item) => el("span.wide.bad", failure(item))),
   );
@@ -513,12 +517,14 @@ function drawSummary() {
     addLines("Build cache", `${count(builds.taken.packages, "package")} from teammates`, own);
   } else if (teams().length) rows.push(["Build cache", "not shared"]);
   if (bucket) addLines("Bucket", bucket.url, uploadsText(bucket.uploads));
-  const bytes = today.peers.bytes + today.cache.bytes;
+  const bytes = today.peers.bytes + today.cache.bytes + today.deltas.bytes;
   const isMixed = today.peers.bytes && size(today.peers.bytes) !== size(bytes);
-  const byPeers = isMixed ? ` (${size(today.peers.bytes)} from peers)` : "";
+  const parts = [isMixed && `${size(today.peers.bytes)} from peers`];
+  parts.push(today.deltas.bytes && `${size(today.deltas.bytes)} by deltas`);
+  const details = parts.some(Boolean) ? ` (${parts.filter(Boolean).join(", ")})` : "";
   addLines(
     "Saved today",
-    bytes && `${size(bytes)} of downloads${byPeers}`,
+    bytes && `${size(bytes)} of downloads${details}`,
     builds?.today.packages && `compiling ${count(builds.today.packages, "package")}`,
   );
   if (sumdb.state === "off") rows.push(["Checksums", "disabled"]);
@@ -587,6 +593,7 @@ function whyDetails({ files, pinned, refused, marks, cooldown, compiled = [] }, 
   for (const { name, size: bytes, source: from, evidence, h1 } of files) {
     const proofs = evidence.map((item) => EVIDENCE_TEXTS[item.kind]?.(item)).filter(Boolean);
     rows.push([name, `${size(bytes)} from ${source(from)}`]);
+    if (from.delta) rows.push(["", `built from ${from.delta.base}; downloaded ${size(bytes - from.delta.saved)}`]);
     rows.push(["", proofs.join("; ") || (name === "info" ? ".info files have no checksum" : unverified)]);
     if (h1) rows.push(["", el("code", h1)]);
   }

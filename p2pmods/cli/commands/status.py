@@ -44,7 +44,7 @@ from p2pmods.cli.terminal.output import (
     upstream_text,
 )
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.verdict import PUBLIC, go_report, is_untouched, verdict
+from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, verdict
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
@@ -131,7 +131,7 @@ def next_step(report: StatusReport, data: Path) -> str:
         return f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team"
     if report["api"] is None and not report["starts_on_demand"]:
         return start_hint(data)
-    if go["uses_node"] or go["set_up"] or "https" in report:
+    if go["uses_node"] or go["set_up"] or is_server(report):
         return ""
     shares_private = any(team.get("patterns") for team in report["swarms"])
     return f"run `{suggest('setup' + ' --strict' * shares_private)}` to make `go` use it"
@@ -256,9 +256,10 @@ def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:
         for kind, counts in report["traffic"].items()
         if counts["files"]
     ]
-    uploads = report["bucket"]["uploads"] if "bucket" in report else None
+    uploads, deltas = report["bucket"]["uploads"] if "bucket" in report else None, report.get("deltas")
     return [
         *labeled("Served to builds", served or ["nothing yet"]),
+        *([("Saved by deltas", _traffic_text(deltas))] if deltas and deltas["files"] else []),
         ("Sent to peers", _traffic_text(report["given"])),
         *([("Sent to the bucket", f"{_traffic_text(uploads)} since the node started")] if uploads else []),
     ]
@@ -294,6 +295,8 @@ def _downloads_text(command: CommandReport) -> str:
     parts = [sources_text(command)]
     if (zips := command.get("zips")) and (private := zips.get("private")):
         parts[0] += f" ({private:,} private)"
+    if (deltas := command.get("deltas")) and deltas["files"]:
+        parts.append(f"delta downloads saved {size(deltas['bytes'])}")
     if compiled := command.get("compiled"):
         packages = plural(compiled["packages"], "compiled package")
         parts.append(f"{packages} from {plural(compiled['peers'], 'teammate')}")

@@ -215,7 +215,11 @@ def _group_rejections(refused: list[RefusalReport]) -> list[tuple[RefusalReport,
 
 
 def _file_rows(file: FileReport, *, is_private: bool) -> list[tuple[str, str]]:
-    rows = [("Source", source_text(file["source"])), ("SHA-256", printable(file["sha256"]) or "not computed yet")]
+    rows = [("Source", source_text(file["source"]))]
+    if delta := file["source"].get("delta"):
+        amounts = f"downloaded {size(file['size'] - delta['saved'])}, saved {size(delta['saved'])}"
+        rows.append(("Delta", f"built from {printable(delta['base'])} ({amounts})"))
+    rows.append(("SHA-256", printable(file["sha256"]) or "not computed yet"))
     if file["h1"]:
         rows.append(("go.sum hash", printable(file["h1"])))
     proofs = [_evidence(item) for item in file["evidence"] if item["kind"] == "sumdb"]

@@ -67,12 +67,14 @@ def summary(report: SessionReport, seconds: float | None = None) -> str:
     """Return the one-line summary of a session, or "" if it downloaded nothing.
 
     For example: `228 modules: 201 from 3 peers, 27 from upstream (181 MB, 9 s), all verified`. `seconds` is the time
-    to report, by default the duration of the whole session.
+    to report, by default the duration of the whole session. The size excludes what delta downloads saved.
     """
     if not _counted(report)[0]["count"]:
         return ""
     elapsed = duration(report["elapsed_s"] if seconds is None else seconds)
-    return f"{sources_text(report)} ({size(report['bytes'])}, {elapsed}), {_verification_text(report)}"
+    saved = report["deltas"]["bytes"] if "deltas" in report else 0
+    text = f"{sources_text(report)} ({size(report['bytes'] - saved)}, {elapsed}), {_verification_text(report)}"
+    return f"{text}; delta downloads saved {size(saved)}" if saved else text
 
 
 def sources_text(report: DownloadSummary) -> str:

@@ -94,17 +94,17 @@ def bucket_text(bucket: BucketReport) -> str:
 
 def saved_text(report: StatusReport) -> str:
     """Describe the downloads and compilations that were avoided since midnight."""
-    from_peers = from_cache = 0
+    from_peers = from_cache = by_deltas = 0
     if saved := report.get("saved_today"):
         from_peers, from_cache = saved["peers"]["bytes"], saved["cache"]["bytes"]
+        by_deltas = saved["deltas"]["bytes"] if "deltas" in saved else 0
     elif today := report.get("today"):  # An older node counts only what it served.
         from_peers, from_cache = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
     parts = []
-    if from_peers and from_cache:
-        sources = f"{size(from_peers)} from peers, {size(from_cache)} from the cache"
-        parts.append(f"{size(from_peers + from_cache)} of downloads ({sources})")
-    elif from_peers or from_cache:
-        parts.append(f"{size(from_peers + from_cache)} of downloads (from {'peers' if from_peers else 'the cache'})")
+    amounts = {"from peers": from_peers, "from the cache": from_cache, "by delta downloads": by_deltas}
+    if amounts := {how: amount for how, amount in amounts.items() if amount}:
+        details = [f"{size(amount)} {how}" if len(amounts) > 1 else how for how, amount in amounts.items()]
+        parts.append(f"{size(sum(amounts.values()))} of downloads ({', '.join(details)})")
     if (builds := report.get("build_cache")) and (compiled := builds.get("today")) and compiled["packages"]:
         parts.append(f"{plural(compiled['packages'], 'compiled package')} from teammates")
     return join_with_and(parts) or "nothing yet"
