@@ -1,6 +1,10 @@
 // The dashboard. It is read-only: for anything that changes the node, it shows a command to run.
 // All untrusted text passes through `sanitize` and is inserted only as text nodes.
 
+import {
+  $, ago, command, count, displayName, duration, el, fill, sanitize, shellQuote, size, withCode,
+} from "./format.js";
+
 const API = "/-/api/v1/";
 const STORAGE_KEY = "p2pmods-key"; // in the tab's session storage
 const LINK_FRAGMENT = /^#[\w-]{32}$/; // the fragment that `p2pmods open` appends to the URL
@@ -14,90 +18,7 @@ const ACTIVE_STATUS_INTERVAL = 3000; // milliseconds between polls of `status` d
 const LOAD_DIVISOR = 20; // polling may use at most 1/20 of the node's time
 const JUST_NOW_DURATION = 6000; // milliseconds for which a finished transfer is shown as "just now"
 
-const $ = (id) => document.getElementById(id);
 const sleep = (time) => new Promise((done) => setTimeout(done, time));
-
-// Formatting and DOM helpers
-
-/** Truncate `text`, and escape control characters, including those that change the writing direction. */
-function sanitize(text) {
-  const code = (c) => `\\u{${c.codePointAt(0).toString(16)}}`;
-  return String(text)
-    .slice(0, 1000)
-    .replace(/[\p{C}\p{Zl}\p{Zp}]/gu, code);
-}
-
-/** Create the element `tag.class`. A string child becomes text, a plain object sets attributes, and null is skipped. */
-function el(name, ...children) {
-  const [tag, ...classes] = name.split(".");
-  const element = document.createElement(tag);
-  element.classList.add(...classes.filter(Boolean));
-  for (const child of children.flat()) {
-    if (child instanceof Node) element.append(child);
-    else if (child && typeof child === "object") {
-      for (const [key, value] of Object.entries(child)) element.setAttribute(key, sanitize(value));
-    } else if (child != null && child !== false) element.append(sanitize(child));
-  }
-  return element;
-}
-
-const renderedData = new Map(); // element ID -> the JSON from which it was last rendered
-
-/** Re-render an element only if its data has changed, which preserves the user's scroll position and selection. */
-function fill(id, data, make) {
-  const text = JSON.stringify(data);
-  if (renderedData.get(id) === text) return;
-  renderedData.set(id, text);
-  $(id).replaceChildren(...[make(data)].flat());
-}
-
-const count = (number, singular, plural = `${singular}s`) =>
-  `${number.toLocaleString("en")} ${number === 1 ? singular : plural}`;
-
-function size(bytes) {
-  if (bytes < 1000) return `${Math.round(bytes)} B`;
-  let unit = -1;
-  for (; bytes >= 999.5 && unit < 3; unit++) bytes /= 1000;
-  return `${bytes < 9.95 ? bytes.toFixed(1) : Math.round(bytes)} ${["kB", "MB", "GB", "TB"][unit]}`;
-}
-
-function duration(seconds) {
-  if (seconds < 60) return "seconds";
-  if (seconds < 3600) return count(Math.floor(seconds / 60), "minute");
-  return seconds < 86400 ? count(Math.floor(seconds / 3600), "hour") : count(Math.floor(seconds / 86400), "day");
-}
-
-/** Return a failed request's name as `go` would print it: without `.info` or `/@v/list`. */
-const displayName = (name) => name.replace(/\.info$/, "").replace(/\/@v\/list$/, " (version list)");
-
-const ago = (at) => `${duration(Date.now() / 1000 - at)} ago`;
-
-/** Return `p2pmods COMMAND` with the variables or flags that select this node. */
-function hint(command) {
-  const [before, after] = live.hints;
-  const [ownArguments, ...others] = command.split(" -- ");
-  return [`${before}p2pmods ${ownArguments}${after}`, ...others].join(" -- ");
-}
-
-/** Render a command with a Copy button and an optional description of its effect. */
-function command(text, effect) {
-  const copy = el("button", { type: "button", "aria-label": `Copy ${text}` }, "Copy");
-  copy.onclick = async () => {
-    await navigator.clipboard.writeText(text);
-    copy.textContent = "Copied";
-    copy.removeAttribute("aria-label");
-  };
-  return el("span.command", el("code", text), navigator.clipboard ? copy : null, effect ? el("small", effect) : null);
-}
-
-/** Render the parts of `text` that are in backticks as code. */
-const withCode = (text) => text.split("`").map((part, i) => (i % 2 ? el("code", part) : part));
-
-/** Quote a shell argument, or return null if it contains characters that are unsafe to paste. */
-function shellQuote(text) {
-  if (sanitize(text) !== text) return null;
-  return /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}
 
 // The control API
 
@@ -164,6 +85,13 @@ const isOnline = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.
 const teams = () => live.swarms.filter((swarm) => swarm.team);
 const NO_PACKAGES = { given: { packages: 0, bytes: 0 }, received: { packages: 0, bytes: 0 } };
 const packageTraffic = (peer) => live.compiled.peers[peer.node_id] ?? NO_PACKAGES;
+
+/** Return `p2pmods COMMAND` with the variables or flags that select this node. */
+function hint(command) {
+  const [before, after] = live.hints;
+  const [ownArguments, ...others] = command.split(" -- ");
+  return [`${before}p2pmods ${ownArguments}${after}`, ...others].join(" -- ");
+}
 
 /** Return the bytes per second "from" or "to" a peer, including compiled packages. */
 const peerRate = (direction, node) => rate(`${direction} ${node}`) + rate(`packages ${direction} ${node}`);
