@@ -25,6 +25,7 @@ nav:
       - guides/corporate-networks.md
       - guides/publishing.md
       - guides/cooldown.md
+      - guides/delta-downloads.md
       - guides/running-a-node.md
       - guides/seed.md
       - guides/team-server.md

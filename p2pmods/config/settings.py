@@ -401,8 +401,8 @@ class Config:
         _BOOL,
         default=True,
         unset="`true`",
-        meaning="If true, the node builds a large zip from a cached version of the same module where that is faster, "
-        "and downloads only the files that changed. If false, it always downloads whole zips.",
+        meaning="If true, the node builds a zip from a cached version of the same module where that is faster, and "
+        "[downloads only the files that changed](../guides/delta-downloads.md). If false, it downloads whole zips.",
     )
     seed: bool = setting(
         values.parse_bool,

@@ -446,10 +446,9 @@ function drawSummary() {
   } else if (teams().length) rows.push(["Build cache", "not shared"]);
   if (bucket) addLines("Bucket", bucket.url, uploadsText(bucket.uploads));
   const bytes = today.peers.bytes + today.cache.bytes + today.deltas.bytes;
-  const isMixed = today.peers.bytes && size(today.peers.bytes) !== size(bytes);
-  const parts = [isMixed && `${size(today.peers.bytes)} from peers`];
-  parts.push(today.deltas.bytes && `${size(today.deltas.bytes)} by deltas`);
-  const details = parts.some(Boolean) ? ` (${parts.filter(Boolean).join(", ")})` : "";
+  const part = (kind, how) => kind.bytes && size(kind.bytes) !== size(bytes) && `${size(kind.bytes)} ${how}`;
+  const parts = [part(today.peers, "from peers"), part(today.deltas, "by deltas")].filter(Boolean);
+  const details = parts.length ? ` (${parts.join(", ")})` : "";
   addLines(
     "Saved today",
     bytes && `${size(bytes)} of downloads${details}`,

@@ -14,7 +14,7 @@ import trio
 
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.commands.peers_offered_pause import format_offered, format_peers
-from p2pmods.cli.commands.status import format_status
+from p2pmods.cli.commands.status import format_status, next_step
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
@@ -81,6 +81,15 @@ def test_summary_starts_with_the_verdict_and_tells_teammates_from_other_peers() 
     assert row(text, "Saved today") == "64 MB of downloads (from peers) and 362 compiled packages from teammates"
     closed = running(swarms=[OFFICE], mesh={**MESH, "swarm": "office"}, peers=[])
     assert row("\n".join(summary(closed)), "LAN").startswith("closed")
+
+
+def test_a_server_behind_an_ingress_needs_no_local_go_command(tmp_path: Path) -> None:
+    unused = {"swarms": [PUBLIC], "go": {"set_up": False, "uses_node": False, "strict": False}}
+    assert not running(**unused, serves_remote=False)["verdict"]["ok"]
+    server = running(**unused, serves_remote=True)
+    assert server["verdict"]["ok"]
+    assert "other machines" in server["verdict"]["text"]
+    assert next_step(server, tmp_path) == ""
 
 
 def test_summary_stays_short_however_much_is_wrong_and_escapes_external_text() -> None:
