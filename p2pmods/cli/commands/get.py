@@ -203,7 +203,8 @@ def _json_report(session: SessionReport, failed: Mapping[str, str], compiled: Co
     totals: DownloadTotals = {"modules": session["modules"], "bytes": session["bytes"], "sources": session["sources"]}
     if "zips" in session:  # An older node reports neither of these.
         totals["zips"], totals["go_mods"] = session["zips"], session["go_mods"]
-    totals["deltas"] = session.get("deltas", {"files": 0, "bytes": 0})
+    if "deltas" in session:
+        totals["deltas"] = session["deltas"]
     failures: list[FailedDownload] = [{"name": name, "reason": reason} for name, reason in failed.items()]
     section: CompiledSection = {} if compiled is None else {"compiled": compiled}
     return {**totals, "unproven": session["unproven"], "failed": failures, **section}
