@@ -1,12 +1,12 @@
 """Raw deflate and CRC-32. Decompression has two variants: EXACT for untrusted module zips, and FAST for the rest.
 
-EXACT uses zlib. FAST uses isal, which is twice as fast, and libdeflate, which is another quarter faster for streams
-that are completely in memory. All return the same bytes for every stream that Go's compress/flate accepts.
+EXACT uses zlib-ng, a faster fork of zlib, or else zlib. FAST uses libdeflate for streams that are completely in
+memory, and isal for the others. All return the same bytes for every stream that Go's compress/flate accepts.
 
 But isal and libdeflate also accept streams that Go and zlib reject (incomplete Huffman codes). A malicious peer could
 therefore distribute a zip with the correct hash that no `go` command can read. So a module zip may be read with FAST
-only if `go` would have received the same bytes without p2pmods. zlib and Go agreed on all of 140,000 mutated and
-specially constructed streams.
+only if `go` would have received the same bytes without p2pmods. zlib, zlib-ng and Go agreed on all of over 100,000
+mutated and specially constructed streams.
 """
 
 from __future__ import annotations
@@ -72,25 +72,36 @@ def _whole(data: Buffer, crc: int, size: int) -> Buffer:
         content = deflate.gzip_decompress(member, size)
     except deflate.DeflateError:
         return b""
-    return content if len(content) == size and crc32(content, 0) == crc else b""
+    # Unlike `crc32`, libdeflate's keeps the GIL. Handing it over would take longer than the computation.
+    return content if len(content) == size and deflate.crc32(content) == crc else b""
 
 
-EXACT = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
+ZLIB = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
+EXACT: Inflater
 FAST: Inflater
 whole: Callable[[Buffer, int, int], Buffer]
 crc32: Callable[[Buffer, int], int]
 compress_fast: Callable[[bytes], bytes]  # Compresses to a raw deflate stream, as fast as possible.
 
 try:
-    import deflate
+    from zlib_ng import zlib_ng
 except ImportError:  # There is no wheel for this platform.
+    EXACT = ZLIB
+else:
+    EXACT = Inflater(
+        partial(zlib_ng.decompressobj, -zlib.MAX_WBITS),
+        zlib_ng.error,  # type: ignore[arg-type, unused-ignore]
+    )
+try:
+    import deflate
+except ImportError:
     whole = _no_fast_path
 else:
     whole = _whole
 try:
     from isal import isal_zlib
 except ImportError:
-    FAST, crc32 = replace(EXACT, whole=whole), zlib.crc32
+    FAST, crc32 = replace(ZLIB, whole=whole), zlib.crc32
     compress_fast = partial(zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
 else:
     FAST = Inflater(
