@@ -120,7 +120,7 @@ def _read_ordinary(reader: EntryReader, name: bytes, header: bytes) -> bytes | N
         return None
     data = reader.part(data_at, end)
     content = reader.inflater.whole(data, crc, size) or _inflate(reader.inflater, data, name, crc, size)
-    reader.consume(length)
+    reader.at += length  # The descriptor was found in the window, so all of these bytes exist.
     return hashlib.sha256(content).digest()
 
 
@@ -132,7 +132,7 @@ def _read_any(reader: EntryReader, name: bytes, header: bytes) -> bytes:
     _read_local_header(reader, name, flags, method, (crc, packed, size))
     if method == STORED:
         digest, got = _read_stored(reader, name, packed, size)
-    elif max(packed, size) <= reader.limits.output_chunk:
+    elif packed <= reader.limits.window and size <= reader.limits.output_chunk:
         start = reader.consume(packed)
         data = reader.part(start, start + packed)
         content = reader.inflater.whole(data, crc, size) or _inflate(reader.inflater, data, name, crc, size)
@@ -200,7 +200,7 @@ def _read_stored(reader: EntryReader, name: bytes, packed: int, size: int) -> tu
     while size:
         length = min(size, reader.limits.input_chunk)
         start = reader.consume(length)
-        content = reader.window[start : start + length]
+        content = reader.part(start, start + length)
         sha256.update(content)
         crc = crc32(content, crc)
         size -= length
@@ -225,12 +225,12 @@ def _inflate_in_pieces(reader: EntryReader, name: bytes, packed: int, size: int)
     stream = reader.inflater.start()
     sha256 = hashlib.sha256()
     crc = 0
-    data = b""
+    data: bytes | memoryview = b""
     while size >= 0 and not stream.eof:
         if not data and packed:
             length = min(packed, reader.limits.input_chunk)
             start = reader.consume(length)
-            data = reader.window[start : start + length]
+            data = reader.part(start, start + length)
             packed -= length
         try:
             content = stream.decompress(data, min(size + 1, reader.limits.output_chunk))

@@ -19,10 +19,9 @@ class ZipLimits:
 
     # The buffer sizes below do not affect the result. Larger ones need fewer calls, but more memory per zip.
     directory_chunk: int = 8 << 20  # Central directory bytes per read.
-    # Entry bytes per read. At least `output_chunk`, and 128 KiB for a name with an extra field.
-    window: int = 1 << 18
+    window: int = 1 << 18  # Entry bytes per read. At least 128 KiB, for a name with an extra field.
     input_chunk: int = 1 << 16  # Compressed bytes inflated per call.
-    output_chunk: int = 1 << 18  # Inflated bytes in memory at a time.
+    output_chunk: int = 1 << 20  # Inflated bytes in memory at a time.
 
 
 ZIP_LIMITS: Final = ZipLimits()

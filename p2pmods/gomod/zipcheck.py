@@ -84,7 +84,8 @@ class NameChecker:
 
     def _add_directory(self, name: bytes) -> None:
         """Record a directory and its parents. `name` has no trailing slash."""
-        _check(name)
+        if not all(map(_PLAIN_ELEMENT, name.split(b"/"))):
+            _check(name)
         while name not in self._directories:
             self._directories.add(name)
             self._add_folded(name)
