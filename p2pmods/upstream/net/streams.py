@@ -2,13 +2,19 @@
 
 trio's TLS stream returns one record (16 KiB) at a time, each in a new bytes object. Here, one read drains the
 socket's buffer and returns all of the decrypted data as a single chunk.
+
+A read costs about the same whatever its size, and a reader that keeps up with the network would wake for every
+record. So a caller that knows how much is still to come says so, and the system wakes it once that has piled up.
 """
 
 from __future__ import annotations
 
+import mmap
 import re
 import socket
 import ssl
+import sys
+from contextlib import suppress
 from typing import Final, Protocol
 
 import trio
@@ -17,6 +23,9 @@ from p2pmods.errors import describe_error
 from p2pmods.protocol.wire.tls import TlsMachine
 
 READ_SIZE: Final = 256 << 10
+BATCH_TIMEOUT: Final = 0.05  # seconds that a read waits for expected bytes before it settles for fewer
+_MAX_TLS_RECORD: Final = (18 << 10) + 5  # bytes on the wire (RFC 5246, section 6.2.3)
+_HAS_LOW_WATER_MARK: Final = sys.platform == "linux"  # Windows lacks SO_RCVLOWAT, and it is untested on macOS.
 TCP_DEAD_TIMEOUT: Final = 10  # seconds without a TCP acknowledgment after which a connection is dropped
 _KEEPALIVE_INTERVAL: Final = 3  # seconds between keepalive probes on an idle connection
 _TRIO_CONNECT_ERROR: Final = re.compile(r"Error connecting to \('([^']*)', (\d+)[^)]*\): (.+)")
@@ -36,10 +45,11 @@ class Stream(Protocol):
     After an error or a cancellation, only `close` may be called.
     """
 
-    async def receive(self) -> memoryview:
+    async def receive(self, expected: int = 0) -> memoryview:
         """Return the bytes that have arrived, or an empty view at EOF. Raises OSError or ssl.SSLError.
 
-        The view is valid only until the next call.
+        `expected` is a number of bytes that are sure to come. The call may wait up to BATCH_TIMEOUT to return more of
+        them at once. The view is valid only until the next call.
         """
 
     async def send(self, data: bytes) -> None:
@@ -63,9 +73,13 @@ class TcpStream:
         sock.setblocking(False)
         _enable_keepalive(sock)
         self._sock = sock
-        self._buffer = memoryview(bytearray(READ_SIZE))
+        self._buffer = _new_buffer()
 
-    async def receive(self) -> memoryview:
+    async def receive(self, expected: int = 0) -> memoryview:
+        if expected > _MAX_TLS_RECORD and _HAS_LOW_WATER_MARK:
+            await self._wait_for_batch(min(expected, READ_SIZE))
+            with suppress(BlockingIOError):
+                return self._buffer[: self._sock.recv_into(self._buffer)]
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
             count = self._sock.recv_into(self._buffer)
@@ -74,6 +88,18 @@ class TcpStream:
         else:
             await trio.lowlevel.cancel_shielded_checkpoint()  # a fast sender must not starve other tasks
         return self._buffer[:count]
+
+    async def _wait_for_batch(self, size: int) -> None:
+        """Wait until `size` bytes have arrived, the connection has ended or BATCH_TIMEOUT has passed."""
+        # The sender must be able to reach the mark without filling the receive window.
+        self._set_low_water_mark(min(size, self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 4))
+        with trio.move_on_after(BATCH_TIMEOUT):
+            await trio.lowlevel.wait_readable(self._sock)
+        self._set_low_water_mark(1)
+
+    def _set_low_water_mark(self, size: int) -> None:
+        with suppress(OSError):  # Some sandboxes lack the option.
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
 
     async def _wait_and_receive(self) -> int:
         while True:
@@ -119,7 +145,7 @@ class TlsStream:
     def __init__(self, stream: Stream, context: ssl.SSLContext, server_hostname: str) -> None:
         self._stream = stream
         self._tls = TlsMachine(context, server_hostname=server_hostname)
-        self._buffer = memoryview(bytearray(READ_SIZE))
+        self._buffer = _new_buffer()
 
     async def handshake(self) -> None:
         """Perform the handshake. Raises OSError or ssl.SSLError, including for an untrusted certificate."""
@@ -128,16 +154,16 @@ class TlsStream:
             await self._feed()
         await self._flush()
 
-    async def receive(self) -> memoryview:
+    async def receive(self, expected: int = 0) -> memoryview:
         while True:
             count = self._tls.decrypt_into(self._buffer)
             if count or self._tls.has_ended:
                 return self._buffer[:count]
             await self._flush()
-            await self._feed()
+            await self._feed(expected - _MAX_TLS_RECORD)  # Most of the next record may be here already.
 
-    async def _feed(self) -> None:
-        self._tls.receive(await self._stream.receive())
+    async def _feed(self, expected: int = 0) -> None:
+        self._tls.receive(await self._stream.receive(expected))
 
     async def _flush(self) -> None:
         if self._tls.has_output:
@@ -156,6 +182,11 @@ class TlsStream:
 
     def close(self) -> None:
         self._stream.close()
+
+
+def _new_buffer() -> memoryview:
+    """Return READ_SIZE bytes that use memory only once written. Most connections carry only small files."""
+    return memoryview(mmap.mmap(-1, READ_SIZE, access=mmap.ACCESS_COPY))
 
 
 def root_cause_message(error: BaseException) -> str:

@@ -35,6 +35,7 @@ class _Parser:
         self.has_extra_bytes = False  # whether bytes arrived after the end of the response
         self.keeps_alive = False
         self.pieces: list[bytes] = []
+        self.remaining = 0  # bytes of the body that are still to come; not positive if that is unknown
         self._headers: list[tuple[bytes, bytes]] = []
         self._framing_bytes = 0  # bytes since the last piece of the body: headers, trailers and chunk extensions
         self._header_bytes = 0
@@ -99,6 +100,7 @@ class _Parser:
             return
         self._framing_bytes = 0
         self.head = ResponseHead.parse(status, self._headers)
+        self.remaining = self.head.length or 0
         # With both headers it is unclear where the response ends, so do not reuse the connection.
         is_unambiguous = not {"content-length", "transfer-encoding"} <= self.head.headers.keys()
         # A server that throttled this connection may go on rejecting every request on it.
@@ -111,6 +113,7 @@ class _Parser:
             self.has_extra_bytes = True
         else:
             self.pieces.append(piece)
+            self.remaining -= len(piece)
 
     def on_message_complete(self) -> None:
         self.is_complete = self.head is not None
@@ -190,7 +193,7 @@ class UpstreamConnection:
 
     async def _feed(self, parser: _Parser) -> None:
         try:
-            data = await self._stream.receive()
+            data = await self._stream.receive(parser.remaining)
         except OSError as error:
             raise ConnectionLost from error
         if data:
