@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,6 +38,9 @@ SLOW: Final = Distance(50, 10, rounds=1)
 FAST: Final = Distance(50, 500, rounds=1)
 HUGE_LINK: Final = Distance(20, 100, rounds=1)
 _PREPARATION: Final = Distance(0, 5000, rounds=1)
+# A node is idle if it uses no more than this much CPU time in this interval, both in seconds.
+_IDLE_CPU: Final = 0.04
+_IDLE_INTERVAL: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +190,19 @@ def _machine_with_old_release(workspace: Workspace, upgrade: Upgrade) -> Iterato
     """Yield a machine on which `go` has downloaded the old release through a node."""
     with workspace.module_cache() as cache, tempfile.TemporaryDirectory(dir=workspace.disk) as data:
         machine, mirror = _Machine(workspace, upgrade, cache, Path(data)), upgrade.mirror
-        with far_upstream(workspace, mirror.modules, _PREPARATION) as remote, machine.node(remote, DELTAS) as node:
-            download_into(cache, remote, upgrade.old, Proxy(node.url, mirror.proxy.gosumdb))
-            node.wait_proven(remote.plan.proof_deadline)
+        with far_upstream(workspace, mirror.modules, _PREPARATION) as remote:
+            with machine.node(remote, DELTAS) as node:
+                download_into(cache, remote, upgrade.old, Proxy(node.url, mirror.proxy.gosumdb))
+                node.wait_proven(remote.plan.proof_deadline)
+            # A node indexes the new files in Go's module cache once. That must not be repeated in every round.
+            with machine.node(remote, DELTAS) as node:
+                _wait_idle(node)
         yield machine
+
+
+def _wait_idle(node: BenchNode) -> None:
+    """Wait until the node uses almost no CPU time, or has exited."""
+    before = -math.inf
+    while (usage := node.usage()) and usage.cpu - before > _IDLE_CPU:
+        before = usage.cpu
+        time.sleep(_IDLE_INTERVAL)
