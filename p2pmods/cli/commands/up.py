@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import gc
 import os
 import sys
 import threading
@@ -76,6 +77,7 @@ def up(
     config = _settings_for_sockets(flags, inherited) if inherited else _settings_with_free_port(flags)
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
+    gc.set_threshold(GC_THRESHOLD)
     deadline = time.monotonic() + (LOCK_TIMEOUT if is_service or inherited else 0)
     while True:
         try:
@@ -127,6 +129,8 @@ def _user_error(config: Config, group: BaseExceptionGroup, *, with_parent: bool)
 
 # Seconds. With Python's default of 5 ms, threads that hash zips would delay responses.
 SWITCH_INTERVAL: Final = 0.0005
+# New objects between two collections. With Python's default of 700, they take 5% of a cold download's event loop.
+GC_THRESHOLD: Final = 10_000
 
 
 async def _main(
