@@ -62,8 +62,8 @@ class Deltas:
     prover: Prover
     ingester: Ingester
     limits: DeltaLimits
-    # Planning is pure Python, so a second thread would only add to the peak memory.
-    planner: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    # The zips that are planned or copied at a time. That is mostly Python code, so more would only take more memory.
+    workers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(2))
 
     def prepare(
         self, key: FileKey, h1: str | None, spool: Spool, incoming: IncomingFile | None
@@ -125,34 +125,32 @@ class DeltaDownload:
         Raises UpstreamFailed if that would fail too, and StoreError.
         """
         self.checked = self.savings = None
-        if trio.current_time() < remote.host.no_ranges_until:
-            return False
         with ExitStack() as stack, error_boundary("a delta download", expected=P2pmodsError, file=str(self.key)):
             try:
                 # The open file stays readable if it is evicted.
                 descriptor, status = fs.open_regular(self.base_file)
                 base = stack.enter_context(os.fdopen(descriptor, "rb", _READ_BUFFER_SIZE))
-                size = status.st_size
-                if self._gain(remote.host, size, size * self.deltas.limits.expected_reuse, round_trips=2) <= 0:
+                is_worthwhile = partial(self._is_worthwhile, remote.host, status.st_size)
+                if not is_worthwhile():
                     return False
 
                 def read_base(offset: int, length: int) -> bytes:
                     base.seek(offset)
                     return base.read(length)
 
-                directory = await trio.to_thread.run_sync(read_directory, size, read_base, _ZIP_LIMITS)
+                directory = await trio.to_thread.run_sync(read_directory, status.st_size, read_base, _ZIP_LIMITS)
                 if not self._known_hashes():
                     self.deltas.prover.start(self.key.module)  # even during a burst, which defers other lookups
                 self._report_progress()
-                await remote.read_tail(self._guess_tail_size(directory), self._write_at)
+                await remote.read_tail(self._guess_tail_size(directory), self._write_at, is_worthwhile)
             except (OSError, ZipRefused, RangesFailed) as error:
                 self._log_failure(error)
             else:
                 if remote.is_whole or await self._try_to_build(remote, directory, read_base):
                     return True
-        self.spool.restart()  # first, so that waiting peers do not see a download that has lost its bytes
-        if self.incoming is not None:
-            self.incoming.restart()
+        if not remote.is_whole:  # Peers have read nothing of a candidate, so they need not notice that it is gone.
+            self.spool.restart()
+        (self.incoming or self.spool).restart()
         return False
 
     async def _try_to_build(self, remote: RemoteZip, base: Directory, read_base: PRead) -> bool:
@@ -166,8 +164,8 @@ class DeltaDownload:
         """Complete the candidate whose tail is in the spool, and set `checked` if it has the expected hash."""
         deltas, host = self.deltas, remote.host
         plan = await self._plan(remote, base)
-        rounds = max(len(plan.ranges) - 1, 0) // host.link.connections  # more than a plain download would need
-        gain = self._gain(host, remote.size, remote.size - sum(map(len, plan.ranges)), round_trips=rounds)
+        gain = self._gain(host, remote.size, remote.size - sum(map(len, plan.ranges)), requests=len(plan.ranges))
+        gain -= max(plan.unpacked - remote.size, 0) / deltas.limits.inflate_rate
         if gain <= 0 and plan.ranges:
             return
         if not self._known_hashes():
@@ -179,8 +177,9 @@ class DeltaDownload:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(remote.read, plan.ranges, self._write_at)
             pieces = splice(plan, read_base)
-            while piece := await trio.to_thread.run_sync(partial(next, pieces, None)):
-                self._write_at(*piece)
+            async with deltas.workers:
+                while piece := await trio.to_thread.run_sync(partial(next, pieces, None)):
+                    self._write_at(*piece)
         del plan, pieces  # The check needs as much memory again.
         if self.incoming is not None:
             self.incoming.finish()  # Peers now wait for the check, however long it takes.
@@ -207,19 +206,26 @@ class DeltaDownload:
 
         while True:  # at most three times: for a comment, a zip64 record and the directory
             try:
-                return await trio.to_thread.run_sync(plan, limiter=self.deltas.planner)
+                return await trio.to_thread.run_sync(plan, limiter=self.deltas.workers)
             except _BeforeTail as before:
                 await remote.read([range(before.offset, missing)], self._write_at)
                 missing = before.offset
 
-    def _gain(self, host: UpstreamHost, size: int, saved: float, *, round_trips: int) -> float:
-        """Return the seconds gained by not downloading `saved` of a zip's `size` bytes, at `round_trips` more.
+    def _is_worthwhile(self, host: UpstreamHost, size: int) -> bool:
+        """Return whether a delta from a base of `size` bytes is likely to pay, before its directory is known."""
+        limits = self.deltas.limits
+        gain = self._gain(host, size, size * limits.expected_reuse, requests=host.link.connections + 1)
+        return gain > 0 and trio.current_time() >= host.no_ranges_until
+
+    def _gain(self, host: UpstreamHost, size: int, saved: float, *, requests: int) -> float:
+        """Return the seconds gained by not downloading `saved` of a zip's `size` bytes, with parallel `requests`.
 
         While one download waits for a response, the others use its share of the bandwidth, so they share the cost.
         """
         limits, link = self.deltas.limits, host.link
-        waiting = round_trips * (link.round_trip / host.zip_downloads + limits.request_cost)
-        return saved / link.rate - waiting - size / limits.splice_rate
+        round_trips = max(requests - 1, 0) // link.connections  # more than a plain download needs
+        waiting = round_trips * link.round_trip / host.zip_downloads + requests * limits.request_cost
+        return saved / link.rate - waiting - size / limits.copy_rate
 
     def _guess_tail_size(self, base: Directory) -> int:
         """Return enough bytes for a directory with a few more files. Every name in it starts with the version."""

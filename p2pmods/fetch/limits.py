@@ -46,8 +46,9 @@ class DeltaLimits:
     # The bounds of the wait for the checksum database if go.sum lacks the hash. Between them, it is the time to gain.
     hash_timeout: tuple[float, float] = (0.25, 3.0)
     expected_reuse: float = 0.6  # The share of a zip that is assumed to be unchanged before its directory is known.
-    request_cost: float = 0.002  # The time that a request costs besides its round trip: processing and headers.
-    splice_rate: float = 200e6  # Bytes per second for the extra work on a zip: copying, and the stricter inflater.
+    request_cost: float = 0.003  # The time that a request costs besides its round trip: processing and headers.
+    copy_rate: float = 400e6  # Bytes per second at which a zip is assembled.
+    inflate_rate: float = 250e6  # The stricter inflater takes a second longer if a zip expands by this many bytes.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

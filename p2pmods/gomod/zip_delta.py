@@ -49,11 +49,15 @@ class Copy(NamedTuple):
 
 
 class DeltaPlan(NamedTuple):
-    """The byte ranges to download and the entries to copy, both in order. `directory` is that of the new zip."""
+    """The byte ranges to download and the entries to copy, both in order.
+
+    `directory` is the new zip's central directory, and `unpacked` the total size of its files.
+    """
 
     ranges: list[range]
     copies: list[Copy]
     directory: bytes
+    unpacked: int
 
 
 def nearest_version(module: ModuleVersion, versions: Iterable[str]) -> str | None:
@@ -81,24 +85,28 @@ def plan_delta(new: Directory, base: Directory, missing: int, *, min_gap: float,
     Each range costs a request, so two ranges are merged if at most `min_gap` bytes lie between them. If more than
     `max_ranges` remain, the smallest gaps are closed too.
     """
-    copies = [copy for copy in _find_copies(new, base) if copy.start < missing]
+    offsets = {_identity(header): _HEADER.unpack(header)[-1] for header in parse_entries(base).headers}
+    headers, sizes = parse_entries(new)[1:]
+    copies = [copy for copy in _find_copies(headers, new.offset, offsets) if copy.start < missing]
     edges = [0, *(edge for copy in copies for edge in (copy.start, copy.stop)), missing]
     wanted = [range(start, stop) for start, stop in zip(edges[::2], edges[1::2], strict=True) if start < stop]
     if not wanted:
-        return DeltaPlan([], copies, new.data)
+        return DeltaPlan([], copies, new.data, sum(sizes))
     gaps = (range(a.stop, b.start) for a, b in pairwise(wanted) if b.start - a.stop > min_gap)
     kept = heapq.nlargest(max_ranges - 1, gaps, key=len)
     edges = sorted([wanted[0].start, *(edge for gap in kept for edge in (gap.start, gap.stop)), wanted[-1].stop])
     ranges = [range(start, stop) for start, stop in zip(edges[::2], edges[1::2], strict=True)]
     # A copy lies outside all ranges if an even number of their edges come before its last byte.
-    return DeltaPlan(ranges, [copy for copy in copies if bisect_left(edges, copy.stop) % 2 == 0], new.data)
+    copies = [copy for copy in copies if bisect_left(edges, copy.stop) % 2 == 0]
+    return DeltaPlan(ranges, copies, new.data, sum(sizes))
 
 
-def _find_copies(new: Directory, base: Directory) -> Iterator[Copy]:
-    """Yield the entries that are in the base, and whose extent is exactly filled by the headers of `_rebuild`."""
-    offsets = {_identity(header): _HEADER.unpack(header)[-1] for header in parse_entries(base).headers}
-    headers = parse_entries(new).headers
-    starts = [*(_HEADER.unpack(header)[-1] for header in headers), new.offset]
+def _find_copies(headers: list[bytes], end: int, offsets: dict[bytes, int]) -> Iterator[Copy]:
+    """Yield the entries that are in the base, and whose extent is exactly filled by the headers of `_rebuild`.
+
+    `end` is where the last entry ends, and `offsets` locates the entries of the base by their `_identity`.
+    """
+    starts = [*(_HEADER.unpack(header)[-1] for header in headers), end]
     at = 0
     for header, (start, stop) in zip(headers, pairwise(starts), strict=True):
         if start >= stop:

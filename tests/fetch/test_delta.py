@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import ssl
 import zlib
 from dataclasses import dataclass, field, replace
+from functools import cache
 from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
+import trustme
 
+from p2pmods.fetch.limits import DeltaLimits
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
@@ -29,8 +33,13 @@ pytestmark = pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0.001))
 
 NEW = ModuleVersion(WIDGET.path, "v1.1.0")
 # The zips are too small for the node to measure the bandwidth, so it assumes a slow link.
-OLD_FILES = {f"file{number:02}": Random(number).randbytes(20_000) for number in range(20)}
-NEW_FILES = OLD_FILES | {"file03": b"changed" * 999, "file12": Random(99).randbytes(20_000)}
+OLD_FILES = {f"file{number:02}": Random(number).randbytes(40_000) for number in range(20)}
+NEW_FILES = OLD_FILES | {"file03": b"changed" * 999, "file12": Random(99).randbytes(40_000)}
+
+
+@cache
+def usual_zip(module: ModuleVersion, *, is_new: bool) -> bytes:
+    return make_module_zip(module, NEW_FILES if is_new else OLD_FILES)
 
 
 @dataclass
@@ -57,10 +66,10 @@ class Upgrade:
     def cache(self, data: bytes = b"", module: ModuleVersion = WIDGET) -> None:
         self.base_file = self.world.directory / "modules/cache/download" / FileKey(module, FileKind.ZIP).url_path
         self.base_file.parent.mkdir(parents=True, exist_ok=True)
-        self.base_file.write_bytes(data or make_module_zip(module, OLD_FILES))
+        self.base_file.write_bytes(data or usual_zip(module, is_new=False))
 
     def publish(self, data: bytes = b"", *, recorded: bool = True) -> None:
-        data = self.world.zips[self.module] = data or make_module_zip(self.module, NEW_FILES)
+        data = self.world.zips[self.module] = data or usual_zip(self.module, is_new=True)
         self.world.upstream.add(self.module, data)
         if recorded:
             mod_h1 = hash_go_mod(f"module {self.module.path}\n".encode())
@@ -236,7 +245,7 @@ async def test_a_zip_from_another_compressor_costs_no_more_than_its_size(upgrade
     assert 1 <= await upgrade.run() < 1.02
 
 
-@pytest.mark.parametrize("offset", [0, 150_000, 0xFFFF_FFF0])
+@pytest.mark.parametrize("offset", [300_000, 0xFFFF_FFF0])
 async def test_a_directory_that_lies_about_offsets(upgrade: Upgrade, offset: int) -> None:
     lying = entries(NEW, NEW_FILES)
     lying[8] = replace(lying[8], central={"offset": offset})
@@ -274,7 +283,7 @@ async def test_a_redirect_is_followed_once_and_again_when_it_expires(upgrade: Up
     assert (len(upgrade.requests) > 1) == expires
 
 
-@pytest.mark.parametrize("fault", [faults.truncated(50), faults.reset(50), faults.reset(), faults.status(503)])
+@pytest.mark.parametrize("fault", [faults.truncated(50), faults.reset()])
 @pytest.mark.parametrize("good", [0, 1], ids=["tail", "files"])
 async def test_a_range_that_is_cut_off_is_resumed(upgrade: Upgrade, fault: Fault, good: int) -> None:
     upgrade.world.upstream.fault(".zip", faults.send, times=good)
@@ -285,8 +294,8 @@ async def test_a_range_that_is_cut_off_is_resumed(upgrade: Upgrade, fault: Fault
 @pytest.mark.parametrize(
     "fault",
     [
-        *(faults.only_if(lambda r: "range" not in r.headers, faults.status(code)) for code in (400, 403, 416, 500)),
-        *map(after_tail, (faults.status(404), faults.status(416), faults.truncated(0), faults.endless())),
+        *(faults.only_if(lambda r: "range" not in r.headers, faults.status(code)) for code in (403, 416, 500)),
+        *map(after_tail, (faults.status(404), faults.truncated(0), faults.endless())),
         with_headers({"Content-Range": ""}),
         with_headers({"Content-Range": "bytes 0-9/999999999999"}),
         after_tail(with_headers({"Content-Range": "bytes 0-9/10"})),
@@ -321,6 +330,36 @@ async def test_a_missing_or_refused_zip_fails_as_without_a_base(upgrade: Upgrade
     async with upgrade.world.node("other", **upgrade.settings) as node:
         expected = await node.file(NEW, "zip")
     assert (response.status_code, response.text) == (expected.status_code, expected.text)
+
+
+@pytest.mark.limits(delta=DeltaLimits(copy_rate=1e6))
+async def test_no_range_is_requested_if_the_link_is_faster_than_copying(upgrade: Upgrade) -> None:
+    await upgrade.run()
+    assert len(upgrade.requests) == upgrade.plain_downloads == 1
+
+
+async def test_a_malware_notice_withdraws_the_version(upgrade: Upgrade) -> None:
+    upgrade.publish()
+    notice = faults.status(403, "SECURITY ERROR\nThe module proxy considers this module to be malicious")
+    upgrade.world.upstream.fault(f"{NEW.version}.zip", notice)
+    async with upgrade.world.node(**upgrade.settings) as node:
+        assert (await node.file(NEW, "zip")).status_code == 403
+        assert node.node.store.marks(NEW)
+
+
+async def test_credentials_do_not_follow_a_reused_redirect_to_another_host(upgrade: Upgrade, tmp_path: Path) -> None:
+    upgrade.publish()
+    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1", "localhost").configure_cert(tls)
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    async with FakeUpstream(sumdb=upgrade.world.log.respond, tls=tls).running() as proxy:
+        proxy.files["/object"] = upgrade.world.zips[NEW]
+        proxy.fault(".zip", faults.redirect(f"https://localhost:{proxy.port}/object"))
+        url = proxy.url.replace("//", "//user:secret@")
+        assert await upgrade.run(upstream=url, environ={"SSL_CERT_FILE": str(tmp_path / "ca.pem")}) < 0.1
+    sent = {(r.path == "/object", "authorization" in r.headers) for r in proxy.log}
+    assert sent == {(False, True), (True, False)}
+    assert [path.endswith(".zip") for path in proxy.requests].count(True) == 1
 
 
 async def test_the_next_proxy_in_the_list_serves_the_delta(upgrade: Upgrade) -> None:

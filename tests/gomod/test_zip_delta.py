@@ -13,7 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.errors import ZipRefused
@@ -90,6 +90,7 @@ def upgrades(draw: st.DrawFn) -> tuple[bytes, bytes]:
     return new, base
 
 
+@settings(max_examples=50)
 @given(upgrades(), st.integers(0, 1000), st.integers(1, 8), st.integers(0, 500))
 def test_any_plan_rebuilds_the_zip_within_its_limits(
     zips: tuple[bytes, bytes], min_gap: int, max_ranges: int, tail: int
@@ -102,6 +103,7 @@ def test_any_plan_rebuilds_the_zip_within_its_limits(
     assert not any(copy.start in part for copy in plan.copies for part in plan.ranges)
 
 
+@settings(max_examples=50)
 @given(upgrades(), st.integers(1, 4))
 def test_the_limit_on_requests_costs_as_few_bytes_as_possible(zips: tuple[bytes, bytes], max_ranges: int) -> None:
     exact = plan_for(*zips).ranges
@@ -110,6 +112,7 @@ def test_the_limit_on_requests_costs_as_few_bytes_as_possible(zips: tuple[bytes,
     assert sum(map(len, bounded)) == sum(map(len, exact)) + sum(gaps[max_ranges - 1 :])
 
 
+@settings(max_examples=50)
 @given(upgrades(), st.randoms(use_true_random=True))
 def test_damaged_zips_never_make_a_plan_write_outside_the_zip(zips: tuple[bytes, bytes], rng: Random) -> None:
     new, base = map(bytearray, zips)

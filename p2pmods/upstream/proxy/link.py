@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import Final
 
-# The estimates before anything has been measured. They describe a slow link, because a needless delta on a fast link
-# loses only a round trip.
-DEFAULT_RATE: Final = 1.25e6  # bytes per second
+# The estimates before anything has been measured. At this rate, the zips that matter on a slow link come by delta,
+# and a fast link is spared the many small requests that would gain little.
+DEFAULT_RATE: Final = 5e6  # bytes per second
 DEFAULT_ROUND_TRIP: Final = 0.05  # seconds
 # A sample of the rate ends after this many seconds or bytes.
 SAMPLE_DURATION: Final = 0.25

@@ -40,23 +40,25 @@ class RemoteZip:
         self.whole = whole
         self.size = 0
         self.received = 0  # bytes of all ranges
-        self.is_whole = False  # whether the proxy responded with the whole zip, which is then in the sink
+        self.is_whole = False  # whether the first request has turned into a plain download
         self.validator: str | None = None
         self._send = send
         self._redirect: RequestUrl | None = None
 
-    async def read_tail(self, length: int, write_at: WriteAt) -> None:
+    async def read_tail(self, length: int, write_at: WriteAt, is_worthwhile: Callable[[], bool]) -> None:
         """Download the last `length` bytes, or the whole zip if the proxy ignores the range.
 
+        The range is left out unless `is_worthwhile()` once the request has a slot, when more is known about the link.
         Raises UpstreamFailed if a plain download would fail in the same way, and otherwise RangesFailed.
         """
         try:
-            await self._read(_RangeTransfer(self, -length, 0, write_at))
+            await self._read(_RangeTransfer(self, -length, 0, write_at, is_worthwhile))
         except UpstreamFailed as error:
-            is_throttled = error.attempts[-1].status in THROTTLING_STATUSES
-            if self.is_whole or is_throttled or isinstance(error, (NotFound, Unreachable)):
-                raise
-            if not isinstance(error, Refused):  # A refusal is probably about this version, not about ranges.
+            # A refusal may be about the range or about this version. The plain download finds out, and classifies it.
+            if not isinstance(error, Refused):
+                is_throttled = error.attempts[-1].status in THROTTLING_STATUSES
+                if self.is_whole or is_throttled or isinstance(error, (NotFound, Unreachable)):
+                    raise
                 self.avoid_ranges()
             raise RangesFailed(error.reason) from error
 
@@ -81,17 +83,26 @@ class RemoteZip:
         await self._send(transfer)
         self._redirect = transfer.redirect
         if transfer.at < transfer.stop and not self.is_whole:
+            self.avoid_ranges()
             raise RangesFailed("the response is not the requested range")
 
 
 class _RangeTransfer(Transfer):
     """Receives the bytes from `at` to `stop`, resuming where it was cut off. A negative `at` counts from the end."""
 
-    def __init__(self, remote: RemoteZip, at: int, stop: int, write_at: WriteAt) -> None:
+    def __init__(
+        self,
+        remote: RemoteZip,
+        at: int,
+        stop: int,
+        write_at: WriteAt,
+        is_worthwhile: Callable[[], bool] = lambda: True,
+    ) -> None:
         super().__init__(remote.whole.source, ResourceKind.ZIP, BytesSink())
         self.at, self.stop = at, stop
         self._remote = remote
         self._write_at = write_at
+        self._is_worthwhile = is_worthwhile
 
     @property
     def is_cheap_to_resume(self) -> bool:
@@ -102,17 +113,20 @@ class _RangeTransfer(Transfer):
 
     def request_headers(self) -> list[tuple[bytes, bytes]]:
         if self.at < 0:
-            return [(b"Range", b"bytes=%d" % self.at)]
+            self._remote.is_whole = not self._is_worthwhile()
+            return [] if self._remote.is_whole else [(b"Range", b"bytes=%d" % self.at)]
         headers = [(b"Range", b"bytes=%d-%d" % (self.at, self.stop - 1))]
         if self._remote.validator is not None:
             headers.append((b"If-Range", self._remote.validator.encode("latin-1")))
         return headers
 
     def for_response(self, head: ResponseHead) -> Transfer:
-        if head.status == 200 and (head.length or math.inf) > -self.at:  # A server may send a short file as it is.
-            self._remote.avoid_ranges()
-        self._remote.is_whole = head.status == 200 and self.at < 0
-        return self._remote.whole if self._remote.is_whole else self
+        remote = self._remote
+        if head.status == 200 and self.at < 0 and not remote.is_whole:
+            remote.is_whole = True
+            if (head.length or math.inf) > -self.at:  # A server may send a short file as it is.
+                remote.avoid_ranges()
+        return remote.whole if remote.is_whole else self
 
     def begin(self, head: ResponseHead) -> None:
         remote, (first, last, size) = self._remote, content_range(head)
