@@ -7,12 +7,17 @@ even further behind. Lifeguard (see `protocol/membership/timing.py`) applies the
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 import trio
 
+from p2pmods.concurrency.supervision import error_boundary
+
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import TracebackType
+
+    _Timeout: TypeAlias = "trio.CancelScope | lag_tolerant_timer"
 
 # Seconds of one event loop iteration that count toward a timeout; the rest is lag.
 LAG_THRESHOLD: Final = 0.01
@@ -26,7 +31,8 @@ class _LagMonitor(trio.abc.Instrument):
     """
 
     def __init__(self) -> None:
-        self.max_deadlines: dict[trio.CancelScope, float] = {}  # the latest allowed deadline of each active timeout
+        self.max_deadlines: dict[_Timeout, float] = {}  # the latest allowed deadline of each active timeout
+        self._alarm: trio.CancelScope | None = None  # ends the sleep of `_fire_timers`, while that task runs
         self._iteration_start: float | None = trio.current_time()
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
@@ -39,6 +45,41 @@ class _LagMonitor(trio.abc.Instrument):
             for scope, max_deadline in self.max_deadlines.items():
                 scope.deadline = min(scope.deadline + lag, max_deadline)
 
+    def add(self, timeout: _Timeout, seconds: float) -> None:
+        if not self.max_deadlines:
+            _current_monitor.set(self)
+            trio.lowlevel.add_instrument(self)
+        self.max_deadlines[timeout] = trio.current_time() + seconds * MAX_EXTENSION_FACTOR
+        if isinstance(timeout, lag_tolerant_timer):
+            if self._alarm is None:
+                self._alarm = trio.CancelScope()
+                trio.lowlevel.spawn_system_task(self._fire_timers)
+            if timeout.deadline < self._alarm.deadline:
+                self._alarm.deadline = timeout.deadline
+
+    def remove(self, timeout: _Timeout) -> None:
+        del self.max_deadlines[timeout]
+        if not self.max_deadlines:
+            _current_monitor.set(None)
+            trio.lowlevel.remove_instrument(self)
+            if self._alarm is not None:
+                self._alarm.cancel()
+
+    async def _fire_timers(self) -> None:
+        """Call each timer's function at its deadline, for as long as any timer is waiting."""
+        while self._alarm is not None:
+            with self._alarm as alarm:
+                await trio.sleep_forever()
+            timers = [timer for timer in self.max_deadlines if isinstance(timer, lag_tolerant_timer)]
+            due = min(alarm.deadline, trio.current_time())  # The lag of this iteration has not been added yet.
+            for timer in timers:
+                if not timer.has_fired and timer.deadline <= due:
+                    timer.has_fired = True
+                    with error_boundary("a timer"):
+                        timer.call()
+            deadlines = [timer.deadline for timer in timers if not timer.has_fired]
+            self._alarm = trio.CancelScope(deadline=min(deadlines)) if deadlines else None
+
 
 _current_monitor = trio.lowlevel.RunVar[_LagMonitor | None]("lag_monitor", default=None)
 
@@ -50,22 +91,37 @@ class lag_tolerant_timeout:  # noqa: N801  # named like `trio.move_on_after`
     """
 
     def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
         self._scope = trio.move_on_after(seconds)
-        self._max_deadline = trio.current_time() + seconds * MAX_EXTENSION_FACTOR
         self._monitor = _current_monitor.get() or _LagMonitor()
 
     def __enter__(self) -> trio.CancelScope:
-        if not self._monitor.max_deadlines:
-            _current_monitor.set(self._monitor)
-            trio.lowlevel.add_instrument(self._monitor)
-        self._monitor.max_deadlines[self._scope] = self._max_deadline
+        self._monitor.add(self._scope, self._seconds)
         return self._scope.__enter__()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        del self._monitor.max_deadlines[self._scope]
-        if not self._monitor.max_deadlines:
-            _current_monitor.set(None)
-            trio.lowlevel.remove_instrument(self._monitor)
+        self._monitor.remove(self._scope)
         return self._scope.__exit__(kind, error, traceback)
+
+
+class lag_tolerant_timer:  # noqa: N801
+    """A context manager that calls `call`, from another task, if its block outlasts a `lag_tolerant_timeout`.
+
+    The block is not canceled. All timers share one task, so one that does not fire costs almost nothing.
+    """
+
+    def __init__(self, seconds: float, call: Callable[[], object]) -> None:
+        self.deadline = trio.current_time() + seconds
+        self.call = call
+        self.has_fired = False
+        self._seconds = seconds
+        self._monitor = _current_monitor.get() or _LagMonitor()
+
+    def __enter__(self) -> Self:
+        self._monitor.add(self, self._seconds)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._monitor.remove(self)

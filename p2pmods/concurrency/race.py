@@ -11,15 +11,17 @@ and peers.
 from __future__ import annotations
 
 import math
+from contextvars import copy_context
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout, lag_tolerant_timer
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
 
     from p2pmods.concurrency.supervision import Tasks
 
@@ -56,61 +58,88 @@ async def race(
     An error in `recoverable` eliminates only the attempt that raised it; any other error ends the race. `close` is
     called for each result that is not returned, even after a cancellation.
     """
-    state, returned_count = _Race[T](recoverable), 0
+    results: list[T] = []
+    returned_count = 0
     try:
-        with state.scope:
-            async with trio.open_nursery() as nursery:
-                await state.run(attempts, nursery)
+        async with trio.open_nursery() as nursery:
+            state = _Race(iter(attempts), recoverable, results, nursery)
+            await state.run()
         returned_count = 1  # set only now, because a cancellation can arrive while the other attempts are finishing
     finally:
-        for result in state.results[returned_count:]:
+        for result in results[returned_count:]:
             close(result)
-    if state.results:
-        return state.results[0]
+    if results:
+        return results[0]
     raise state.error or NoResult
 
 
 class _Race(Generic[T]):
-    """The state of one race. Canceling `scope` ends the race."""
+    """The state of one race, which adds its results to `results`.
 
-    def __init__(self, recoverable: Errors) -> None:
-        self.scope = trio.CancelScope()
-        self.results: list[T] = []
+    Nearly every attempt ends within its head start, and a download passes through several races. So attempts run in
+    the caller's task, and only if one uses up its head start does a new task take over the rest.
+    """
+
+    def __init__(
+        self, attempts: Iterator[Attempt[T]], recoverable: Errors, results: list[T], nursery: trio.Nursery
+    ) -> None:
         self.error: Exception | None = None
+        self._attempts = attempts
         self._recoverable = recoverable
-        self._done_events: list[trio.Event] = []  # one for each attempt that runs in a task of its own
+        self._results = results
+        self._nursery = nursery
+        self._is_over = False
+        self._has_other_tasks = False
+        self._done_events: list[trio.Event] = []  # one for each attempt that a later one may have to wait for
 
-    async def run(self, attempts: Iterable[Attempt[T]], nursery: trio.Nursery) -> None:
-        for attempt in attempts:
-            done = trio.Event()
+    async def run(self) -> None:
+        """Start the remaining attempts in turn, until the race is over or another task has taken over."""
+        while not self._is_over and (attempt := next(self._attempts, None)) is not None:
             if attempt.head_start == math.inf and attempt.background is None:
-                await self._try(attempt, done)
-            else:
-                self._done_events.append(done)
-                (attempt.background or nursery).start_soon(self._try, attempt, done)
+                await self._try(attempt)
+                await self._wait_all()
+                continue
+            self._done_events.append(done := trio.Event())
+            if attempt.head_start and attempt.background is None:
+                with lag_tolerant_timer(attempt.head_start, partial(copy_context().run, self._take_over)) as timer:
+                    await self._try(attempt, done)
+                if timer.has_fired:
+                    return
+                self._done_events.pop()
+                continue
+            self._has_other_tasks = True
+            (attempt.background or self._nursery).start_soon(self._try, attempt, done)
             if attempt.head_start == math.inf:
                 await self._wait_all()
             elif attempt.head_start:
                 with lag_tolerant_timeout(attempt.head_start):
                     await done.wait()
-            if self.scope.cancel_called:
-                return
         await self._wait_all()
+
+    def _take_over(self) -> None:
+        self._has_other_tasks = True
+        self._nursery.start_soon(self.run)
 
     async def _wait_all(self) -> None:
         while self._done_events:
             await self._done_events.pop().wait()
 
-    async def _try(self, attempt: Attempt[T], done: trio.Event) -> None:
+    async def _try(self, attempt: Attempt[T], done: trio.Event | None = None) -> None:
         try:
-            self.results.append(await attempt.call())
-            self.scope.cancel()
+            self._results.append(await attempt.call())
+            self._end()
         except NoResult:
             pass
         except Exception as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
-            if not self.scope.cancel_called:
+            if not self._is_over:
                 self.error = error
             if isinstance(error, attempt.final_errors) or not isinstance(error, self._recoverable):
-                self.scope.cancel()
+                self._end()
         finally:
-            done.set()
+            if done is not None:
+                done.set()
+
+    def _end(self) -> None:
+        self._is_over = True
+        if self._has_other_tasks:
+            self._nursery.cancel_scope.cancel()
