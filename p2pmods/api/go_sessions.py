@@ -204,6 +204,7 @@ class GoSessions:
         self._record_command(process, session, command, editor)
         session.stats.record_targets(command.targets if command.name in ("get", "install", "run") else ())
         plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
+        plan.downloads_all = command.name == "mod download"
         session.prefetch_plan = None if session.is_offline else plan
         self.searches.add(session, command)
         self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)

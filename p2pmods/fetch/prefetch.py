@@ -7,7 +7,8 @@ works (cmd/go/internal/modload and modcmd):
 - For a module older than Go 1.17, it reads the go.mod files of all requirements, transitively.
 - A build requests a zip, and then the `.mod` and `.info` files of that version.
 - `go mod download` requests all `.mod` files, then the `.info` file of the newest version of each path, then their
-  zips. `go list -m all` stops before the zips.
+  zips. `go list -m all` stops before the zips. Metadata leaves the link almost idle, so if the command is known to be
+  `go mod download`, its first zips are downloaded alongside it.
 
 Each command has a `PrefetchPlan`, and `Prefetcher` works through it after the command's first cache miss. Every real
 request earns the plan a budget of prefetches, so a command that needs little wastes little, and one that builds from
@@ -54,6 +55,10 @@ if TYPE_CHECKING:
 MAX_IN_FLIGHT: Final = 32
 # How many files of a kind may be prefetched for each request of that kind. Metadata is fetched first.
 BUDGET_PER_REQUEST: Final = {FileKind.MOD: 64, FileKind.INFO: 64, FileKind.ZIP: 16}
+# How many zips `go mod download` gets before its first request for one, and how many of them at a time. More would
+# keep the node busy while `go` is waiting for metadata.
+MAX_EARLY_ZIPS: Final = 16
+EARLY_ZIPS_IN_FLIGHT: Final = 4
 # How many guessed zips, which no project lists, may be prefetched for each guess that the command confirms.
 BUDGET_PER_GUESS: Final = 4
 # Seconds for which a command's first missing file downloads alone, so that many handshakes do not delay it.
@@ -95,13 +100,15 @@ class PrefetchPlan:
         self.request_h1 = (pins or GoSum({})).request_h1
         self.on_fetched = on_fetched
         self.max_in_flight = MAX_IN_FLIGHT
-        self.running = 0
+        self.running = self.running_zips = 0
+        self.downloads_all = False  # whether the command will request the zip of every requirement that it lacks
         self.wakeups = 0  # how often a request or a downloaded go.mod has restarted its workers
         self.has_missed = False  # whether the command has requested a file that was not cached or needed a probe
         self.head_start_over = trio.Event()  # set when the first missing file has arrived or had its HEAD_START
         self.is_ready = trio.Event()
         self.is_started = False
         self.requested: set[FileKey] = set()
+        self._early_zips = 0  # zips that the command's requests for go.mod files have announced
         self._unprocessed: deque[FileKey] = deque()  # requests whose consequences are not in the queues yet
         self._certain, self._guessed = _Queue(math.inf), _Queue()
         self._likely = {kind: _Queue() for kind in BUDGET_PER_REQUEST}
@@ -140,10 +147,12 @@ class PrefetchPlan:
         """Return the next file to prefetch, or None if there is none or the budget is used up."""
         while self._unprocessed:
             self._predict_from(self._unprocessed.popleft())
-        for queue in (self._certain, *self._likely.values(), self._guessed):
+        early = [self._likely[FileKind.ZIP]] if self._early_zips and self.running_zips < EARLY_ZIPS_IN_FLIGHT else []
+        for queue in (self._certain, *early, *self._likely.values(), self._guessed):
             while queue.keys and queue.budget > 0:
                 if (key := queue.keys.popleft()) not in self.requested:
                     queue.budget -= 1
+                    self.running_zips += key.kind is FileKind.ZIP
                     return key
         return None
 
@@ -167,6 +176,10 @@ class PrefetchPlan:
             self._add(mod, self._certain)
             self._add(info, self._certain)
         elif key == mod:
+            if self.downloads_all and zip_key in self._planned:  # It lacks the go.mod, so it lacks the other files.
+                self._likely[FileKind.INFO].budget += 1
+                self._likely[FileKind.ZIP].budget += self._early_zips < MAX_EARLY_ZIPS
+                self._early_zips += 1
             before = self._newest.get(module.path, module)
             self._newest[module.path] = max(before, module, key=lambda version: sort_key(version.version))
         elif mod in self.requested and zip_key not in self.requested:
@@ -285,6 +298,8 @@ class Prefetcher:
                     plan.refund(key, retry=True)
                     if plan.wakeups == wakeups:
                         return
+                finally:
+                    plan.running_zips -= key.kind is FileKind.ZIP
                 key = plan.next() if plan.running <= plan.max_in_flight else None
         except StoreError:
             plan.stop()

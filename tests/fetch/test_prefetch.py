@@ -9,7 +9,14 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.fetch.prefetch import BUDGET_PER_REQUEST, MAX_IN_FLIGHT, PrefetchPlan, project_files
+from p2pmods.fetch.prefetch import (
+    BUDGET_PER_REQUEST,
+    EARLY_ZIPS_IN_FLIGHT,
+    MAX_EARLY_ZIPS,
+    MAX_IN_FLIGHT,
+    PrefetchPlan,
+    project_files,
+)
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh import upload_policy
@@ -230,3 +237,19 @@ def test_zip_of_a_stale_go_sum_entry_is_not_prefetched() -> None:
         f"{new}.info",
         f"{new}.zip",
     ]
+
+
+@pytest.mark.parametrize(
+    ("downloads_all", "requests", "zips"), [(False, 9, 0), (True, 2, 2), (True, 20, MAX_EARLY_ZIPS)]
+)
+def test_mod_download_gets_one_zip_early_for_each_missing_go_mod(
+    downloads_all: bool, requests: int, zips: int
+) -> None:
+    plan = PrefetchPlan()
+    plan.downloads_all = downloads_all
+    plan.expect(project_files(parse_go_sum(b""), MODULES[:30]))
+    for module in (*MODULES[:requests], MODULES[50]):  # Only the go.mod of the last one is needed.
+        plan.record_request(FileKey(module, FileKind.MOD))
+    kinds = [key.kind for key in iter(plan.next, None)]
+    assert kinds.count(FileKind.ZIP) == zips
+    assert kinds.index(FileKind.MOD) == min(zips, EARLY_ZIPS_IN_FLIGHT), "zips must not crowd out the metadata"
