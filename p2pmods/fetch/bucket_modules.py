@@ -109,6 +109,8 @@ class BucketModules:
         """
         if not is_last_resort and self._reader.lacks(key.module):
             raise Unavailable(BUCKET, "not found")
+        self._prover.record_fetch()
+        await trio.lowlevel.checkpoint()  # Let the downloads that start together with this one count toward a burst.
         may_defer = h1 is not None and self.deferred.is_deferring and not is_toolchain(key.module.path)
         try:
             await self._download(key, incoming or spool, may_defer=may_defer, is_last_resort=is_last_resort)
@@ -136,7 +138,6 @@ class BucketModules:
         if self._had_last_file and self._reader.problem is None:
             listener = NULL_LISTENER
             start_checks()
-        self._prover.record_fetch()
         try:
             limit = RESOURCE_KINDS[key.kind].max_size
             await self._reader.download(file_key(key), sink, limit, listener, is_last_resort=is_last_resort)

@@ -170,7 +170,12 @@ class Prover:
     def on_fetch_started(self, key: FileKey) -> None:
         """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
         self.record_fetch()
-        if self.needs_proof(key) and not self._burst.is_active(now=trio.current_time()):
+        if not self._burst.is_active(now=trio.current_time()):
+            self._nursery.start_soon(self._start_unless_burst, key)
+
+    async def _start_unless_burst(self, key: FileKey) -> None:
+        # By now the downloads that started together with this one have been counted too.
+        if not self._burst.is_active(now=trio.current_time()) and self.needs_proof(key):
             self.start(key.module)
 
     def store_record(self, key: FileKey) -> None:
