@@ -48,16 +48,16 @@ class LocalFiles:
 
     def is_held(self, key: FileKey) -> bool:
         """Return whether the file is in the store or in Go's module cache."""
-        return bool(self.filter_held([key]))
+        return self._store.has(key) or self._is_in_module_cache(key)
+
+    def _is_in_module_cache(self, key: FileKey) -> bool:
+        cache = self._module_cache
+        return cache is not None and not self._store.marks(key) and cache.find(key) is not None
 
     def filter_held(self, keys: Collection[FileKey]) -> set[FileKey]:
         """Return those of `keys` that are cached. Blocks for a time that grows with the number of keys."""
         held = self._store.filter_stored(keys)
-        if self._module_cache is not None:
-            for key in keys:
-                if key not in held and not self._store.marks(key) and self._module_cache.find(key) is not None:
-                    held.add(key)
-        return held
+        return held | {key for key in keys if key not in held and self._is_in_module_cache(key)}
 
     def complete_versions(self, path: str) -> list[str]:
         """Return the versions whose `required_kinds` are all cached. Blocks.

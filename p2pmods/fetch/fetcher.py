@@ -3,7 +3,7 @@
 A file that is not in the store may be in Go's module cache, on a peer or at the upstream. The cheapest source should
 win, but any of them may be slow or gone, and a stalled build is worse than a duplicate download.
 
-The order is therefore written as three tables below, each a generator of attempts that `race` runs. An attempt starts
+The order is therefore written as three tables below, each a generator of attempts for a `race`. An attempt starts
 when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
 
 1. `local_sources` come first, because they need no network.
@@ -235,6 +235,10 @@ class Fetcher:
                     if stored.source.kind is SourceKind.PEER and not cached_only:
                         self._prover.store_record(key)
                     return self._ingester.from_store(stored)
+            # `go` asks for two files at a time, so a search that only finds a prefetched file would slow it down.
+            bucket = None if key in self._prefetching else self._sources.bucket
+            if bucket is not None and h1 is not None and (deferred := bucket.deferred.get(key, h1)) is not None:
+                return deferred
         except (StoreChanged, StoreError):
             pass  # the file changed or the disk failed since the lookup: treat it as a miss
         return await self._join_fetch(key, cached_only, h1)
@@ -286,15 +290,16 @@ class Fetcher:
         if pending is not None:
             return pending  # it arrived during this request's store lookup
         tried: list[SourceError] = []
-        try:
-            with suppress(NoResult):
-                return await race(local_sources(Search(self._sources, key, h1)), recoverable=SourceError)
-        except SourceError as error:
-            tried.append(error)
+        search = Search(self._sources, key, h1)
+        for attempt in local_sources(search):  # None has a head start, so this needs no race.
+            try:
+                with suppress(NoResult):
+                    return await attempt.call()
+            except SourceError as error:
+                tried = [error]
         if cached_only:
             tried.append(Unavailable("cache", CACHED_ONLY_MISS))
         else:
-            search = Search(self._sources, key, h1)
             try:
                 return await self._fetch_remote(key, search)
             except SourceError as error:

@@ -39,6 +39,7 @@ class GoSettings:
 
     def __init__(self, environ: Mapping[str, str], *, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._environ = environ
+        self._variables = {name: value for name, value in environ.items() if name.startswith("GO") and value}
         self._monotonic = monotonic
         self._user_file = env_file(environ)
         self._files = [
@@ -95,7 +96,7 @@ class GoSettings:
         values: dict[str, str] = {}
         for file in reversed(self._files):
             values |= self._read_file(file)
-        return values | {name: value for name, value in self._environ.items() if name.startswith("GO") and value}
+        return values | self._variables
 
     def _read_file(self, file: Path) -> dict[str, str]:
         """Return the file's values, or its last known values after an error such as too many open files."""

@@ -110,7 +110,7 @@ class Patterns:
 
     def matches(self, path: str) -> bool:
         """Return whether any pattern matches a prefix of `path` that consists of whole elements."""
-        return _matches(self, path)
+        return bool(self._globs) and _matches(self, path)
 
     def __bool__(self) -> bool:
         return bool(self._globs)

@@ -312,6 +312,11 @@ class Store:
         rows = (self._core.rows.get(key), self._core.rows.get(key, in_module_cache=True))
         return [row for row in rows if row is not None and not row.synthesized]
 
+    def has(self, key: FileKey) -> bool:
+        """Return whether `filter_stored` would include `key`. A `get` that follows reuses the query."""
+        row = None if self._core.marks.lookup(key) else self._core.rows.get(key)
+        return row is not None and not row.synthesized
+
     def filter_stored(self, keys: Iterable[FileKey]) -> set[FileKey]:
         """Return the keys that are in the store. Blocks in proportion to their number. Raises StoreError."""
         return self._core.rows.filter_stored([key for key in keys if not self._core.marks.lookup(key)])

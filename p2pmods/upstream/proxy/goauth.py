@@ -256,6 +256,7 @@ class GoAuth:
         self._methods: tuple[AuthMethod, ...] = ()
         self._setting_error = ""
         self._netrc: Mapping[str, Headers] = {}
+        self._netrc_path: Path | None = None
         self._netrc_stat: tuple[int, ...] = ()
         self._command_output: dict[AuthMethod, dict[str, Headers]] = {}
         self._has_run = False  # whether the commands have been run without a URL
@@ -397,8 +398,9 @@ class GoAuth:
             return
         try:
             is_windows = sys.platform == "win32"
-            home = self._environ.get("USERPROFILE" if is_windows else "HOME") or Path.home()
-            path = netrc_path(self._environ, Path(home), windows=is_windows)
+            if (path := self._netrc_path) is None or is_windows:  # There, the name depends on which file exists.
+                home = self._environ.get("USERPROFILE" if is_windows else "HOME") or Path.home()
+                path = self._netrc_path = netrc_path(self._environ, Path(home), windows=is_windows)
             status = path.stat()
         except (OSError, RuntimeError):  # no file, or no home directory
             if self._netrc_stat:
