@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from typing import TYPE_CHECKING, Final
 
 import ifaddr
@@ -12,13 +13,18 @@ import structlog
 import trio
 
 from p2pmods.mesh.discovery.os_adapter_details import windows_adapters
+from p2pmods.system.linux import MachineEvents
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     Clock = Callable[[], float]
 
-POLL_INTERVAL: Final = 1.0  # seconds
+POLL_INTERVAL: Final = 1.0  # seconds between checks where the system reports no events, and after a failed check
+STABLE_AFTER: Final = 30.0  # seconds after a sleep or a change from which the network counts as stable
+STABLE_POLL_INTERVAL: Final = 3.0  # seconds between listings of a stable network's interfaces, which are costly
+EVENT_TIMEOUT: Final = 60.0  # seconds after which to check even without an event, in case a sandbox withholds them
+EVENT_DELAY: Final = 0.5  # seconds from an event to the check; one change of network consists of several events
 MIN_SLEEP_DURATION: Final = 5.0  # seconds; a smaller gap between the clocks is treated as drift or a clock adjustment
 
 log = structlog.get_logger()
@@ -73,7 +79,8 @@ def fingerprint() -> frozenset[tuple[str, object, int]]:
 class MachineWatch:
     """A background task that calls `on_wake` after a sleep, and `on_change` when interfaces or addresses change.
 
-    If `on_change` raises OSError, it is called again a second later.
+    It waits for the kernel's events on Linux, and polls if `open_events` raises OSError. If `on_change` raises
+    OSError, it is called again a second later.
     """
 
     def __init__(
@@ -83,7 +90,10 @@ class MachineWatch:
         on_change: Callable[[], None],
         detector: SleepDetector | None = None,
         read_fingerprint: Callable[[], object] = fingerprint,
+        open_events: Callable[[], MachineEvents] = MachineEvents,
     ) -> None:
+        self._open_events = open_events
+        self._changed_at = -math.inf  # when the machine last resumed or its interfaces changed
         self._on_wake = on_wake
         self._on_change = on_change
         self._detector = detector or sleep_detector()
@@ -94,21 +104,42 @@ class MachineWatch:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch until canceled."""
-        task_status.started()
-        while True:
-            await trio.sleep(POLL_INTERVAL)
-            slept = self._detector.slept()
-            if slept:
-                log.info("resumed from sleep", seconds=round(slept))
-                self._on_wake()
-            try:
-                self._check_interfaces()
-            except OSError as error:  # For example, the process is out of file descriptors.
-                log.debug("failed to list network interfaces", reason=str(error))
+        with ExitStack() as stack:
+            events = None
+            with suppress(OSError):
+                events = stack.enter_context(closing(self._open_events()))
+            task_status.started()
+            list_at = -math.inf  # The first round finds any change from before the events were opened.
+            while True:
+                if events is None or list_at == -math.inf:
+                    await trio.sleep(POLL_INTERVAL)
+                else:
+                    await _wait_for_event(events)
+                now = trio.current_time()
+                if slept := self._detector.slept():
+                    log.info("resumed from sleep", seconds=round(slept))
+                    self._changed_at = now
+                    self._on_wake()
+                if events is None and self._changed_at + STABLE_AFTER < now < list_at:
+                    continue
+                try:
+                    self._check_interfaces()
+                    list_at = now + STABLE_POLL_INTERVAL
+                except OSError as error:  # For example, the process is out of file descriptors.
+                    log.debug("failed to list network interfaces", reason=str(error))
+                    list_at = -math.inf
 
     def _check_interfaces(self) -> None:
         current = self._read_fingerprint()
         if current != self._fingerprint:
             log.debug("network interfaces changed")
+            self._changed_at = trio.current_time()
             self._on_change()
             self._fingerprint = current
+
+
+async def _wait_for_event(events: MachineEvents) -> None:
+    with trio.move_on_after(EVENT_TIMEOUT):
+        await trio.lowlevel.wait_readable(events)
+        await trio.sleep(EVENT_DELAY)
+    events.clear()
