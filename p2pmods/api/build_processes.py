@@ -96,6 +96,10 @@ class BuildScanner:
         self._pids: set[int] = set()
         self._reported: set[tuple[psutil.Process, Path]] = set()
 
+    def is_current(self) -> bool:
+        """Return whether no process has started or exited since the last scan. This is quick enough for any task."""
+        return set(psutil.pids()) == self._pids
+
     def scan(self, *, is_full: bool) -> list[RunningBuild]:
         """Return the builds that have not been reported yet.
 

@@ -12,7 +12,8 @@ import os
 import struct
 import sys
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
@@ -24,10 +25,12 @@ if TYPE_CHECKING:
 
 MAX_WATCHED: Final = 16  # temporary directories
 _PREFIX: Final = "go-build"
-_IN_CREATE: Final = 0x100
+_NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
 _READ_INTERVAL: Final = 0.01  # seconds
+_POLLS_BEFORE_INOTIFY: Final = 30
+_RECHECK_INTERVAL: Final = 60.0  # seconds; inotify misses changes that another host makes on a network file system
 
 
 class NewWorkDirs(NamedTuple):
@@ -78,10 +81,13 @@ class PollingWatcher:
 class InotifyWatcher:
     """Finds new work directories with Linux's inotify. The methods are those of `PollingWatcher`.
 
-    The constructor raises OSError if inotify is unavailable.
+    It reports the new names that start with `prefix`. The constructor raises OSError if inotify is unavailable.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, prefix: str = _PREFIX) -> None:
+        if sys.platform != "linux":
+            raise OSError("inotify is unavailable")
+        self._prefix = prefix
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._descriptor: int = self._libc.inotify_init1(0)
         if self._descriptor < 0:
@@ -91,8 +97,13 @@ class InotifyWatcher:
         self._watched: dict[int, Path] = {}
         self._read_at = time.time_ns()
 
+    @property
+    def is_watching(self) -> bool:
+        """Whether any call to `watch` has succeeded. Other programs may have used up the user's watches."""
+        return bool(self._watched)
+
     def watch(self, directory: Path) -> None:
-        if (watch_id := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _IN_CREATE)) >= 0:
+        if (watch_id := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _NEW_NAME)) >= 0:
             self._watched.pop(watch_id, None)
             self._watched[watch_id] = directory
         if len(self._watched) > MAX_WATCHED:
@@ -119,7 +130,7 @@ class InotifyWatcher:
                 watch_id, _, _, length = _EVENT.unpack_from(events, offset)
                 offset += _EVENT.size + length
                 name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
-                if name.startswith(_PREFIX) and watch_id in self._watched:
+                if name.startswith(self._prefix) and watch_id in self._watched:
                     created.append(self._watched[watch_id] / name)
         return created
 
@@ -129,7 +140,23 @@ class InotifyWatcher:
 
 def open_watcher(interval: float) -> InotifyWatcher | PollingWatcher:
     """Return the best watcher for this system. The caller closes it."""
-    if sys.platform == "linux":
-        with suppress(OSError):
-            return InotifyWatcher()
+    with suppress(OSError):
+        return InotifyWatcher()
     return PollingWatcher(interval)
+
+
+async def wait_for_file(file: Path, interval: float) -> None:
+    """Wait until `file` exists. Check every `interval` seconds at first, and then use inotify if possible.
+
+    Closing inotify takes about 10 ms, which a node that lives for only one command should not add to its exit.
+    """
+    is_there = partial(os.path.isfile, file)
+    while True:
+        for _ in range(_POLLS_BEFORE_INOTIFY):
+            if is_there():
+                return
+            await trio.sleep(interval)
+        with suppress(OSError), closing(InotifyWatcher(file.name)) as watcher:
+            watcher.watch(file.parent)
+            while watcher.is_watching and not is_there():
+                await watcher.wait(_RECHECK_INTERVAL)

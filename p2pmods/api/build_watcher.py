@@ -19,7 +19,7 @@ import structlog
 import trio
 
 from p2pmods.api.build_processes import BuildScanner, temporary_directory, wait_for_exit
-from p2pmods.api.build_start_detector import NewWorkDirs, open_watcher
+from p2pmods.api.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
 from p2pmods.api.client_process import is_alive
 from p2pmods.buildcache.command_history import Period
 from p2pmods.buildcache.go_build_query import NoCache, NotShared, describe_build
@@ -76,10 +76,9 @@ class BuildWatcher:
             tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
             task_status.started()
             while True:
-                if self._cache.is_on():
-                    await self._watch(tasks)
-                    self._cache.request_cleanup()
-                await trio.sleep(self._limits.disabled_poll_interval)
+                await wait_for_file(self._cache.switch, self._limits.disabled_poll_interval)
+                await self._watch(tasks)
+                self._cache.request_cleanup()
 
     async def _watch(self, tasks: Tasks) -> None:
         """Start a task for each new build, until the shared build cache is turned off."""
@@ -92,7 +91,10 @@ class BuildWatcher:
                 for directory in defaults:
                     watcher.watch(directory)
                 scan_start = time.time_ns()
-                builds, has_missed = await trio.to_thread.run_sync(_scan, scanner, created.directories)
+                is_quiet = not was_busy and not created.directories and scanner.is_current()
+                builds, has_missed = (
+                    ([], False) if is_quiet else await trio.to_thread.run_sync(_scan, scanner, created.directories)
+                )
                 now = time.time_ns()
                 is_late = was_busy and now - last_scan > self._limits.max_scan_gap * 1e9
                 if has_missed or is_late:

@@ -10,7 +10,7 @@ class BuildCacheLimits:
     """Limits for the shared build cache. Times are in seconds and sizes in bytes."""
 
     poll_interval: float = 0.2  # Between checks of a running build.
-    disabled_poll_interval: float = 1.0  # Between checks of whether the shared build cache has been enabled.
+    disabled_poll_interval: float = 1.0  # Without inotify, between checks of whether the cache has been enabled.
     scan_interval: float = 3.0  # Between searches for builds that use an unwatched temporary directory.
     max_scan_gap: float = 1.0  # After a longer gap between two checks, a whole build may have been missed.
     cleanup_delay: float = 2.0  # Before evicting packages after a build, and between attempts to delete their files.

@@ -24,7 +24,7 @@ from p2pmods.buildcache.report import traffic_report
 from p2pmods.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.buildcache.server import BuildCacheServer
 from p2pmods.buildcache.teammate_client import BuildCacheClient
-from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.build_cache_switch import FILE_NAME, is_on
 from p2pmods.errors import StoreError, UserError
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
@@ -98,6 +98,7 @@ class BuildCache:
         self.history = CommandHistory()
         self.caches_in_use = caches_in_use
         self.scratch = Layout(data).tmp
+        self.switch = data / FILE_NAME  # This file exists while the shared build cache is on.
         self._data = data
         self._meshes = meshes
         self._signers = signers

@@ -12,17 +12,23 @@ from tests.world import open_cluster
 
 @pytest.fixture
 async def team(world, monkeypatch):
-    activity, scan, follow = NodeActivity(), BuildScanner.scan, BuildCache.follow
+    activity, follow = NodeActivity(), BuildCache.follow
+    scan, is_current = BuildScanner.scan, BuildScanner.is_current
 
     def counted_scan(scanner, **options):
         activity.scans += 1
         return scan(scanner, **options)
+
+    def counted_check(scanner):
+        activity.scans += (needs_no_scan := is_current(scanner))
+        return needs_no_scan
 
     async def recorded_follow(cache, build, running):
         activity.followed.add(build.cache)
         await follow(cache, build, running)
 
     monkeypatch.setattr(BuildScanner, "scan", counted_scan)
+    monkeypatch.setattr(BuildScanner, "is_current", counted_check)
     monkeypatch.setattr(BuildCache, "follow", recorded_follow)
     async with open_cluster(world) as cluster:
         yield Team(cluster, activity=activity)

@@ -17,10 +17,11 @@ import pytest
 import trio
 
 from p2pmods.api.build_processes import caches_in_use
-from p2pmods.api.build_start_detector import PollingWatcher, open_watcher
+from p2pmods.api.build_start_detector import PollingWatcher, open_watcher, wait_for_file
 from p2pmods.buildcache.go_build_query import compiles, describe_build
 from p2pmods.buildcache.gocache import SUBDIRECTORIES, GoCache
 from p2pmods.buildcache.limits import BuildCacheLimits
+from p2pmods.config.build_cache_switch import FILE_NAME, enable
 from p2pmods.errors import UserError
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import STDLIB, CompiledPackage
@@ -59,6 +60,17 @@ async def test_a_new_work_directory_is_reported_once(tmp_path, make_watcher):
         assert created.directories == [tmp_path / "go-build123"]
         assert created.after <= before
         assert (await watcher.wait(0)).directories == []
+
+
+@pytest.mark.parametrize("directory", [".", "cannot be watched"])
+async def test_switch_is_noticed_promptly_after_a_long_wait(tmp_path, directory, autojump_clock):
+    data = tmp_path / directory
+    with trio.fail_after(1002):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wait_for_file, data / FILE_NAME, 1.0)
+            await trio.sleep(1000.5)
+            assert nursery.child_tasks
+            enable(data, trimpath=False)
 
 
 @pytest.mark.go
