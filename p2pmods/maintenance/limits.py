@@ -32,7 +32,9 @@ class MaintenanceLimits:
     scan_duty_cycle: float = 0.1
     # Initial time without pauses. `p2pmods up` waits this long for the module count.
     unthrottled_duration: float = 0.5
-    scan_interval: float = 300.0  # Between scans of Go's module cache.
+    scan_interval: float = 300.0  # Between checks of Go's module cache, which is scanned if it has changed.
+    full_scan_interval: float = 86400.0  # Between scans if it has not.
+    scan_delay: float = 15.0  # From the last request of a build to an early check.
     first_scrub_delay: float = 60.0  # Before the first scrub, so that the build that started the node goes first.
     scrub_interval: float = 3600.0  # Between scrubs.
     first_check_delay: float = 10.0  # Before the first size check. Short, because many nodes live for only one build.

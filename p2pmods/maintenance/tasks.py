@@ -5,6 +5,8 @@ They scan Go's module cache, fetch missing proofs, find damaged files and keep t
 
 from __future__ import annotations
 
+import math
+import os
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -14,7 +16,9 @@ import trio
 
 from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import supervised
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.errors import StoreError
+from p2pmods.store.datadir.layout import Layout
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,6 +49,7 @@ class Maintenance:
         self._module_cache = module_cache
         self._prover = prover
         self._disk_limiter = disk_limiter
+        self._build_ended = trio.lowlevel.ParkingLot()
         self.is_scanned = module_cache is None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -62,10 +67,18 @@ class Maintenance:
                 nursery.start_soon(supervised, "the module cache scan", self._scan_module_cache, self._module_cache)
 
     async def _flush_counters(self) -> None:
-        """Save the traffic counters soon after the last request of a build, so that a crash does not lose them."""
+        """Save the traffic counters soon after the last request of a build, so that a crash does not lose them.
+
+        When the requests have stopped, check the module cache too, so that the node then has nothing left to do.
+        """
+        scan_at = math.inf
         while True:
-            await trio.sleep(self._store.limits.flush_interval)
+            await trio.sleep_until(next_tick(self._store.limits.flush_interval))
+            if trio.current_time() >= scan_at and self._build_ended and not self._store.has_unsaved_counts:
+                scan_at = math.inf
+                self._build_ended.unpark_all()
             if self._store.has_unsaved_counts:
+                scan_at = trio.current_time() + self._limits.scan_delay
                 with suppress(StoreError):  # The disk check reports it, and the next round retries.
                     await trio.to_thread.run_sync(self._store.flush)
 
@@ -82,6 +95,7 @@ class Maintenance:
         scanner, after = self._store.scanner(module_cache), time.monotonic() + self._limits.unthrottled_duration
         retry = Retry("scan Go's module cache", Backoff(self._limits.scan_interval))
         while True:
+            generation = self._store.generation  # It changes when a blocked version is allowed again.
             try:
                 report = await trio.to_thread.run_sync(
                     scanner.scan, _make_throttle(time.thread_time, self._limits.scan_duty_cycle, after=after)
@@ -97,19 +111,31 @@ class Maintenance:
                 await trio.sleep(retry.failed(str(error)))
                 continue
             retry.succeeded()
-            await trio.sleep(self._limits.scan_interval)
+            with trio.move_on_after(self._limits.full_scan_interval), suppress(StoreError):  # The scan reports it.
+                while True:
+                    with trio.move_on_after(self._limits.scan_interval):
+                        await self._build_ended.park()
+                    if generation != self._store.generation or not await trio.to_thread.run_sync(scanner.is_current):
+                        break
 
     async def _check_disk(self) -> None:
         """Check the disk periodically, so that caching resumes when a full disk has space again."""
         previous: str | None = None
+        check = self._store.check_disk
         while True:
-            problem = await trio.to_thread.run_sync(self._store.check_disk)
+            problem, check = await trio.to_thread.run_sync(check), self._check_disk_if_in_doubt
             if problem != previous and problem is not None:
                 log.warning("cannot cache new files; serving them without keeping a copy", reason=problem)
             elif problem != previous:
                 log.info("the disk has space for new files again")
             previous = problem
             await trio.sleep(self._limits.unwritable_check_interval if problem else self._limits.check_interval)
+
+    def _check_disk_if_in_doubt(self) -> str | None:
+        """Like `Store.check_disk`, but write no test file unless there is a sign of a problem. Blocks briefly."""
+        layout = Layout(self._store.data)
+        is_writable = all(os.access(directory, os.W_OK) for directory in (layout.data, layout.tmp, layout.modules))
+        return None if is_writable and self._store.statistics().disk_error is None else self._store.check_disk()
 
     async def _scrub(self) -> None:
         await trio.sleep(self._limits.first_scrub_delay)

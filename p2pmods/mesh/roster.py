@@ -39,7 +39,7 @@ DIRECTORY: Final = "rosters"
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
 MEMBER_TTL: Final = 90 * 86400  # seconds after which a member that has not been seen is forgotten
 FORMER_SECRET_TTL: Final = 30 * 86400  # seconds after a rotation during which members can catch up
-LAST_SEEN_SAVE_INTERVAL: Final = 3600  # seconds; the file is not rewritten more often just to update `last_seen`
+LAST_SEEN_SAVE_INTERVAL: Final = 86400  # seconds; a running node saves no more often just to update `last_seen`
 
 log = structlog.get_logger()
 

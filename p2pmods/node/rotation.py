@@ -27,6 +27,7 @@ import structlog
 import trio
 
 from p2pmods.concurrency.supervision import supervised
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
 from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable
@@ -185,12 +186,12 @@ class Rotation:
                 self._changed = trio.Event()
                 for team in self._state.values():
                     self._update(team)
-                with trio.move_on_after(ROSTER_REFRESH_INTERVAL):
+                with trio.move_on_at(next_tick(ROSTER_REFRESH_INTERVAL)):
                     await self._changed.wait()
                     await trio.sleep(ROSTER_SAVE_DELAY)
         finally:
             for team in self._state.values():
-                if not team.roster.is_saved:
+                if team.roster.members or not team.roster.is_saved:  # `last_seen` may be newer than the file's.
                     write_roster(self._data, team.roster)
 
     def _update(self, team: _Team) -> None:

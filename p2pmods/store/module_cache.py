@@ -9,10 +9,11 @@ from __future__ import annotations
 import itertools
 import os
 import stat
+import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from p2pmods.store.core import StoreCore
+
+_TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification times, those of FAT
 
 
 class ModuleCache:
@@ -68,6 +71,14 @@ class ModuleCache:
         except OSError:
             return None
         return hash_go_mod(data) if key.kind is FileKind.MOD else data.decode("ascii", "replace").strip()
+
+    def directories(self) -> Iterator[str]:
+        """Yield each directory in which a new module file or module path may appear, parents first."""
+        yield (root := str(self.download))
+        for directory, subdirectories, _ in os.walk(root):
+            subdirectories[:] = [name for name in subdirectories if name != "sumdb" or directory != root]
+            yield from (f"{directory}{os.sep}{name}" for name in subdirectories)
+            subdirectories[:] = [name for name in subdirectories if name != VERSIONS_DIR]
 
     def scan(self) -> Iterator[tuple[FileKey, Path]]:
         """Yield every module file in the cache, in no particular order. A full scan is slow."""
@@ -121,12 +132,30 @@ class ModuleCacheScanner:
     def __init__(self, core: StoreCore, module_cache: ModuleCache) -> None:
         self._core = core
         self._module_cache = module_cache
+        # The modification time of each directory before the last scan, and the number of rows after it.
+        self._modified: dict[str, int | None] = {}
+        self._row_count: int | None = None
+
+    def is_current(self) -> bool:
+        """Return whether no file has been added, replaced or removed since the last scan, and no row dropped.
+
+        This is much cheaper than a scan, because it looks only at directories. It misses a file that was modified in
+        place, which `go` never does. Blocks. Raises StoreError.
+        """
+        return self._row_count == self._count_rows() and all(
+            _modified_at(directory) == modified for directory, modified in self._modified.items()
+        )
+
+    def _count_rows(self) -> int:
+        return int(self._core.database.read("SELECT count(*) FROM files WHERE place = 1")[0][0])
 
     def scan(self, pause: Callable[[], None] = lambda: None) -> ScanReport:
         """Update the index from the names and status of all files, calling `pause` after each batch.
 
         Blocks. Raises StoreError.
         """
+        self._row_count, started = None, time.time_ns()
+        self._modified = {directory: _modified_at(directory) for directory in self._module_cache.directories()}
         known: dict[FileKey, StoredFile] = {}
         for page in self._indexed_pages():
             known.update((row.key, row) for row in page)
@@ -143,6 +172,10 @@ class ModuleCacheScanner:
             new += len(updated)
             pause()
         self._core.rows.delete(known.values())
+        # A directory that had only just changed may have changed again without getting a new time.
+        recent = range(started - _TIME_RESOLUTION, time.time_ns() + _TIME_RESOLUTION)
+        if not any(modified in recent for modified in self._modified.values() if modified is not None):
+            self._row_count = self._count_rows()
         return ScanReport(files, new, len(known))
 
     def _indexed_pages(self) -> Iterator[list[StoredFile]]:
@@ -193,6 +226,7 @@ class ModuleCacheScanner:
             after = replace(after, evidence=self._evidence(after), fingerprint=fs.fingerprint(before))
             if fs.fingerprint(os.fstat(descriptor)) != after.fingerprint:
                 after = replace(row, fingerprint="changing")  # This matches no file, so the next scan starts over.
+                self._row_count = None
         except Exception as error:  # One bad file must not keep the others from being verified.
             if not isinstance(error, (MalformedData, ZipRefused, OSError)):
                 log_internal_error("module cache read", error, file=str(row.path))
@@ -209,3 +243,10 @@ class ModuleCacheScanner:
         same = stored is not None and stored.h1 is not None and stored.h1 == row.h1
         proofs = tuple(item for item in stored.evidence if item.proven) if stored is not None and same else ()
         return (*proofs, FromModuleCache(str(self._module_cache.directory)))
+
+
+def _modified_at(directory: str) -> int | None:
+    try:
+        return os.stat(directory).st_mtime_ns  # noqa: PTH116  # Path.stat is slower.
+    except OSError:
+        return None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -13,10 +14,12 @@ from p2pmods.maintenance import tasks
 from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
+from p2pmods.store.module_cache import ModuleCacheScanner as Scanner
 from p2pmods.store.store import Store
+from p2pmods.trust.evidence import SourceKind
 from tests.polling import wait_until
 from tests.store.samples import key, put_all
-from tests.store.test_module_cache import add_file
+from tests.store.test_module_cache import add_file, backdate
 from tests.store.test_scrub import flip_bit
 
 if TYPE_CHECKING:
@@ -100,4 +103,52 @@ async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) 
             )
             await wait_until(lambda: store.indexed_copies(key("zip", LATER)))
             nursery.cancel_scope.cancel()
+    store.close()
+
+
+async def test_idle_tasks_neither_write_nor_scan_and_still_notice_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = Store.open(tmp_path / "data", limits=StoreLimits())
+    cache = ModuleCache(tmp_path / "cache")
+    add_file(cache, key("mod"))
+    backdate(cache)
+    store.remove(key("mod").module)
+    calls = Counter[str]()
+
+    def count(owner: type, name: str) -> None:
+        method = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *arguments: (calls.update([name]), method(*arguments))[1])
+
+    for owner, name in (Scanner, "scan"), (Scanner, "is_current"), (Store, "check_disk"), (Store, "statistics"):
+        count(owner, name)
+    idle: Any = SimpleNamespace(run=trio.sleep_forever, wake=lambda: None)
+    limits = MaintenanceLimits(scan_interval=0.01, check_interval=0.01)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(tasks.Maintenance(store, cache, idle, idle, limits).run)
+        await wait_until(lambda: calls["is_current"] > 2 and calls["statistics"] > 2)
+        assert (calls["scan"], calls["check_disk"]) == (1, 1)
+        store.lift_tombstone(key("mod").module)
+        await wait_until(lambda: store.indexed_copies(key("mod")))
+        add_file(cache, key("zip", LATER))
+        await wait_until(lambda: store.indexed_copies(key("zip", LATER)))
+        (tmp_path / "data" / "tmp").rmdir()
+        await wait_until((tmp_path / "data" / "tmp").is_dir)
+        nursery.cancel_scope.cancel()
+    store.close()
+
+
+async def test_module_cache_is_indexed_soon_after_a_build(tmp_path: Path) -> None:
+    store = Store.open(tmp_path / "data", limits=StoreLimits(flush_interval=0.01))
+    cache = ModuleCache(tmp_path / "cache")
+    idle: Any = SimpleNamespace(run=trio.sleep_forever, wake=lambda: None)
+    maintenance = tasks.Maintenance(store, cache, idle, idle, MaintenanceLimits(scan_delay=0))
+    async with trio.open_nursery() as nursery:
+        await nursery.start(maintenance.run)
+        await wait_until(lambda: maintenance.is_scanned)
+        add_file(cache, key("zip"))
+        for _ in range(2):  # The first may be saved at once.
+            store.count_served(SourceKind.UPSTREAM, 1)
+        await wait_until(lambda: store.indexed_copies(key("zip")))
+        nursery.cancel_scope.cancel()
     store.close()

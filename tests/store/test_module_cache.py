@@ -218,6 +218,46 @@ def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: M
     assert store.indexed_copies(key("zip")) == []
 
 
+def backdate(cache: ModuleCache) -> None:
+    for directory in cache.directories():
+        os.utime(directory, (1, 1))
+
+
+@pytest.mark.parametrize(
+    "module",
+    [
+        ModuleVersion(WIDGET.path, "v1.9.0"),
+        ModuleVersion(f"{WIDGET.path}/v2", "v2.0.0"),
+        ModuleVersion("a.org/b", "v1.0.0"),
+    ],
+    ids=str,
+)
+def test_any_download_by_go_calls_for_a_scan(store: Store, module_cache: ModuleCache, module: ModuleVersion) -> None:
+    scanner = store.scanner(module_cache)
+    backdate(module_cache)
+    scanner.scan()
+    scanner.verify()
+    assert scanner.is_current()
+    add_file(module_cache, key("info", module))
+    assert not scanner.is_current()
+
+
+def test_scan_is_repeated_while_it_may_have_missed_something(store: Store, tmp_path: Path) -> None:
+    scanner = store.scanner(cache := ModuleCache(tmp_path / "not created yet"))
+    scanner.scan()
+    assert scanner.is_current()
+    add_file(cache, key("mod"))
+    assert not scanner.is_current()
+    os.utime(cache.download)
+    scanner.scan()
+    assert not scanner.is_current()  # Another change in the same instant would have left the time as it is.
+    backdate(cache)
+    scanner.scan()
+    assert scanner.is_current()
+    store.forget_module_cache()
+    assert not scanner.is_current()
+
+
 def test_removed_version_is_not_indexed_from_the_module_cache(store: Store, module_cache: ModuleCache) -> None:
     scanner = store.scanner(module_cache)
     scanner.scan()

@@ -28,7 +28,7 @@ import os
 import sqlite3
 import threading
 import zlib
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from p2pmods.concurrency.supervision import stop_if_cancelled
@@ -179,6 +179,8 @@ class Database:
         self.read_only_reason: str | None = None  # why the index is read-only
         self._writer: sqlite3.Connection | None
         self._reader: sqlite3.Connection
+        # Kept for the next `query_separately`. For root, a new connection writes to the disk: SQLite calls chown.
+        self._spare: sqlite3.Connection | None = None
         try:
             self._writer, self._reader = self._open_or_rebuild()
         except IndexTooNew:
@@ -221,11 +223,16 @@ class Database:
             return self.query(work)
 
         def run() -> T:
-            connection = self._connect()
-            try:
-                return work(connection)
-            finally:
-                connection.close()
+            with self._read_lock:
+                connection, self._spare, rebuilds = self._spare, None, self.rebuilds
+            with ExitStack() as stack:
+                connection = stack.enter_context(closing(connection or self._connect()))
+                result = work(connection)
+                with self._read_lock:
+                    if self._spare is None and not self._closed and rebuilds == self.rebuilds:
+                        self._spare = connection
+                        stack.pop_all()
+                return result
 
         return self._run_or_rebuild(run)
 
@@ -276,11 +283,17 @@ class Database:
     def close(self) -> None:
         with self._write_lock, self._read_lock:
             self._closed = True
-            self._reader.close()
+            self._close_readers()
             if self._writer is not None:
                 with suppress(sqlite3.Error):
                     self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
                 self._writer.close()
+
+    def _close_readers(self) -> None:
+        self._reader.close()
+        if self._spare is not None:
+            self._spare.close()
+            self._spare = None
 
     def _run_or_rebuild(self, work: Callable[[], T]) -> T:
         rebuilds_before = self.rebuilds
@@ -302,7 +315,7 @@ class Database:
             if self.rebuilds != rebuilds_before:
                 return  # Another thread has already rebuilt it.
             self.writes += 1
-            self._reader.close()
+            self._close_readers()
             if self._writer is not None:
                 self._writer.close()
             try:
