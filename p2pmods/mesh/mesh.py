@@ -32,7 +32,8 @@ from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_policy import UploadPolicy, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SignedRecord, open_record
-from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined
+from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined, Suspected
+from p2pmods.protocol.membership.table import MemberState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -106,6 +107,7 @@ class Mesh:
             on_role_change=self._reconcile,
         )
         self.members, self.roles = membership.swim, membership.roles
+        self.links.is_probed = lambda node: self.members.machine.member_state(node) is MemberState.ALIVE
         self.records: NodeRecords = membership.records
         self.bans, self._rendezvous = membership.bans, membership.rendezvous
         self._address_check, self._identification = membership.address_check, membership.identification
@@ -300,7 +302,10 @@ class Mesh:
                 self._discovery.met(event.node_id)
             elif isinstance(event, ClonedIdentity):
                 self.key_cloned.set()
+            elif isinstance(event, Suspected):
+                self.links.close_idle()  # This resumes the pings on its link.
         self.directory.server.wake()
+        self.replication.wake()
         self._coordinator.on_membership_events(events, now=trio.current_time())
         self.roles.wake()
 
@@ -315,6 +320,7 @@ class Mesh:
         if self._coordinator.reconcile(now=trio.current_time()):
             self.directory.wake()
             self.directory.server.wake()
+            self.replication.wake()
         if (effort := self._coordinator.discovery_effort) != before:
             self._discovery.set_effort(effort)
             if self._mdns is not None:

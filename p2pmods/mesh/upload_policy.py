@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.mesh.discovery.interfaces import (
     POWER_SUPPLY_DIR,
     InterfaceKind,
@@ -98,7 +99,7 @@ class UploadPolicy:
         while True:
             self._network_changed = trio.Event()
             await self.check()
-            with trio.move_on_after(CHECK_INTERVAL):
+            with trio.move_on_at(next_tick(CHECK_INTERVAL)):
                 await self._network_changed.wait()
 
     def on_network_changed(self) -> None:

@@ -19,6 +19,7 @@ import structlog
 import trio
 
 from p2pmods.concurrency.supervision import supervised
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import MAX_ADDRESSES, MAX_SWARMS, Memberships, PrivateSwarm, read_memberships
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.rules import Rules
@@ -458,7 +459,7 @@ class Swarms:
         task_status.started()
         before = self._privacy.state, self._rules()
         while True:
-            await trio.sleep(self._limits.swarms.private_poll_interval)
+            await trio.sleep_until(next_tick(self._limits.swarms.private_poll_interval))
             if (now := (self._privacy.state, self._rules())) != before:
                 for mesh in self.meshes():
                     mesh.store_advertiser.refresh()

@@ -286,6 +286,8 @@ class Replicator:
 
     async def _save_periodically(self) -> None:
         while True:
+            if self._is_saved:
+                await self._changed.park()
             await trio.sleep(self._limits.save_interval)
             if not self._is_saved and self._save_retry.is_due:
                 self._is_saved = True

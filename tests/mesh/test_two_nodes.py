@@ -23,8 +23,11 @@ from p2pmods.node import swarm_runner
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
+from p2pmods.protocol.membership.actions import Suspected
+from p2pmods.protocol.wire.mux import IDLE_PING_INTERVAL
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_setup import SHORT_TIMEOUTS
+from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -405,3 +408,22 @@ async def test_node_without_an_upstream_waits_for_a_slow_home(world: World, clus
         module = world.publish(ModuleVersion(WIDGET.path, f"v1.0.{number}"))
         assert (await bob.file(module, "mod")).status_code == 200
     assert "GOPROXY=off" in (await bob.file(ModuleVersion(WIDGET.path, "v1.9.9"), "mod")).text
+
+
+async def test_link_to_a_live_member_is_rarely_pinged_until_the_member_is_suspected(
+    world: World, cluster: Cluster
+) -> None:
+    world.publish()
+    ann, bob = await start_pair(cluster)
+    mesh = ann.node.mesh
+    assert mesh is not None
+    await wait_until(lambda: mesh.links.is_probed(bob.node_id))
+
+    def is_pinged_rarely() -> bool:
+        mesh.links.close_idle()
+        return all(link.mux.next_timer() > trio.current_time() + 60 for link in mesh.links.table)
+
+    await wait_until(is_pinged_rarely)
+    mesh.links.is_probed = lambda _node: False
+    mesh._on_membership_events([Suspected(bob.node_id)])
+    assert max(link.mux.next_timer() for link in mesh.links.table) <= trio.current_time() + IDLE_PING_INTERVAL

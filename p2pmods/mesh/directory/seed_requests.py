@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
 SEEDS_PER_FILE: Final = 2
-POLL_INTERVAL: Final = 5.0  # seconds between checks for new seeds
+POLL_INTERVAL: Final = 5.0  # seconds between checks for due retries
+IDLE_POLL_INTERVAL: Final = 60.0  # seconds between checks for new seeds that `wake` has not reported
 BATCH_DELAY: Final = 0.1  # seconds for which files are collected into one batch
 RETRY_DELAY: Final = 30.0  # seconds until the first retry of a seed that did not respond or was full
 REQUEST_TIMEOUT: Final = 5.0  # seconds
@@ -89,6 +90,10 @@ class Replication:
         own_id = self._links.node_id
         return sorted(node for node in self._records.seeds & self._rendezvous.directors if node != own_id)
 
+    def wake(self) -> None:
+        """Look for new seeds, because the directors or their records have changed."""
+        self._woken.set()
+
     async def run(self) -> None:
         async with open_tasks() as nursery:
             while True:
@@ -103,7 +108,8 @@ class Replication:
                     if is_due and node not in self._being_served:
                         self._being_served.add(node)
                         nursery.start_soon(self._serve_seed, node)
-                with trio.move_on_after(POLL_INTERVAL):
+                is_behind = any(self._offered_up_to.get(node, 0) < self._count for node in self.seeds())
+                with trio.move_on_after(POLL_INTERVAL if is_behind else IDLE_POLL_INTERVAL):
                     await self._woken.wait()
                 await trio.sleep(BATCH_DELAY)
 

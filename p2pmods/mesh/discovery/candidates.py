@@ -114,6 +114,7 @@ class Candidates:
         self._own_addresses: set[Address] = set()
         self._is_on_local_subnet: Callable[[str], bool] = lambda _: False
         self._last_start = -math.inf
+        self._recheck_at = -math.inf  # All addresses that need no dial share this time, to wake the node only once.
         self.effort = DiscoveryEffort()
         self._count = 0
         self._network_changed_at = 0.0
@@ -245,10 +246,10 @@ class Candidates:
         return None
 
     def _not_before(self, entry: _Entry, now: float) -> float:
-        if entry.address in self._own_addresses:
-            return now + RECHECK_DELAY
-        if entry.node_id is not None and self._needs_no_dial(entry.node_id):
-            return now + RECHECK_DELAY
+        if entry.address in self._own_addresses or (entry.node_id is not None and self._needs_no_dial(entry.node_id)):
+            if now >= self._recheck_at:
+                self._recheck_at = now + RECHECK_DELAY
+            return self._recheck_at
         dialing_since = [
             e.dialing_since
             for e in self._entries.values()

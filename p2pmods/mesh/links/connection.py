@@ -242,7 +242,7 @@ class Link:
         for request in [r for r in self._blocked_senders if self.mux.send_capacity(r) >= _MIN_WAKE_WINDOW]:
             self._blocked_senders.pop(request).unpark_all()
         due = self.mux.next_timer()
-        if due < self._timer.deadline:
+        if due < self._timer.deadline or self.mux.is_idle:  # An idle link must not wake for a canceled timeout.
             self._timer.deadline = due
         if self.mux.is_going_away and self.mux.is_idle and not (self.mux.has_output or self.socket.has_unsent):
             self._half_close()

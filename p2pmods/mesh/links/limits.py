@@ -22,7 +22,7 @@ class LinkLimits:
     linger_timeout: float = 2.0  # from sending the last byte until the peer closes
     idle_timeout: float = 300.0  # how long an unpinned link may go without a request
     leaf_idle_timeout: float = 10.0  # idle timeout of a leaf in a large cluster, which meets thousands of nodes
-    # silence before a ping in a large cluster, where a director has hundreds of links
+    # silence before a ping in a large cluster, where a director has hundreds of links, and to a peer that is probed
     crowded_ping_interval: float = 120.0
     idle_check_interval: float = 10.0  # between checks for idle links
     accept_retry_delay: float = 0.1  # before accepting again when the process is out of file descriptors

@@ -11,6 +11,7 @@ import trio
 
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.errors import PeerError, PeerRefused, PeerTimeout
 from p2pmods.httpd.listening import accept_from
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
@@ -129,6 +130,8 @@ class Links:
         self._is_allowed: Callable[[str], bool] = lambda _node_id: True  # decides which nodes may have links
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
+        # Whether failure detection reports a peer as alive. Its link then needs only rare pings.
+        self.is_probed: Callable[[str], bool] = lambda _node: False
         self._on_linked = on_linked
         self._on_unlinked = on_unlinked
         self._dialed = self._accepted = self._rejected = self._failed = 0
@@ -475,11 +478,13 @@ class Links:
 
     async def _close_idle_periodically(self) -> None:
         while True:
-            await trio.sleep(self.limits.idle_check_interval)
+            await trio.sleep_until(next_tick(self.limits.idle_check_interval))
             self.close_idle()
 
     def close_idle(self) -> None:
         """Close idle links, and apply the current ping interval to the rest."""
         self.table.close_idle(now=trio.current_time())
         for link in self.table:
-            link.mux.set_ping_interval(self.table.ping_interval)
+            is_probed = self.is_probed(link.peer)
+            link.mux.set_ping_interval(self.limits.crowded_ping_interval if is_probed else self.table.ping_interval)
+            link.flush()  # This updates its timer.

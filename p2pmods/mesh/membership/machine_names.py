@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from p2pmods import __version__
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.machine_labels import FILE_NAME, name_from_hostname, read_names, unambiguous_names
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.mesh.messages import Identify
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
 
 MAX_NODES: Final = 1024  # nodes whose names are remembered
-POLL_INTERVAL: Final = 2.0  # seconds between checks of this machine's host name
+HOST_NAME_INTERVAL: Final = 30.0  # seconds between checks of this machine's host name; new links get the current one
+DIAL_INTERVAL: Final = 2.0  # seconds between dials of members whose names are unknown
 SAVE_DELAY: Final = 0.25  # seconds; batches the names of nodes that arrive together into one write
 STARTUP_DELAY: Final = 60.0  # seconds after the start during which no link is opened just to learn a name
 
@@ -105,7 +107,7 @@ class Identification:
         may_see_name = self._may_see_name(self._links.local_host(node), self._links.host(node) or "")
         self._links.notify_nowait(node, Identify(__version__, self._names.own_name if may_see_name else None))
 
-    async def identify_unlinked_members(self, delay: float = STARTUP_DELAY, interval: float = POLL_INTERVAL) -> None:
+    async def identify_unlinked_members(self, delay: float = STARTUP_DELAY, interval: float = DIAL_INTERVAL) -> None:
         """Dial each unidentified member once to learn its name. Run until canceled."""
         tried: set[str] = set()
         await trio.sleep(delay)
@@ -118,7 +120,7 @@ class Identification:
                 await self._links.notify(node, Identify(__version__, None))
             await trio.sleep(interval if node else delay)
 
-    async def run(self, interval: float = POLL_INTERVAL) -> None:
+    async def run(self, interval: float = HOST_NAME_INTERVAL) -> None:
         """Save peers' names, and identify this node again whenever its name changes. Run until canceled."""
         name = None
         try:
@@ -129,9 +131,9 @@ class Identification:
                     for node in self._links.linked():
                         self.identify_to(node)
                 await self._names.save()
-                with trio.move_on_after(interval):
-                    await trio.sleep(SAVE_DELAY)
+                with trio.move_on_at(next_tick(interval)):
                     await self._names.unsaved.wait()
+                    await trio.sleep(SAVE_DELAY)
         finally:
             with trio.CancelScope(shield=True):
                 await self._names.save()

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import socket
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 import trio
 
-from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.errors import PeerError
@@ -62,8 +60,7 @@ class SwimDriver:
         for sock in sockets:
             sock.setblocking(False)
         self._on_events = on_events
-        self._changed = trio.Event()
-        self._timer = math.inf  # the deadline that `_serve_timers` is waiting for
+        self._timer = trio.CancelScope()  # `_serve_timers` waits for its deadline
         self._datagram_waiters = trio.lowlevel.ParkingLot()  # tasks waiting for the next datagram
         self._nursery: Tasks | None = None
         self._listening = trio.CancelScope()
@@ -104,12 +101,10 @@ class SwimDriver:
         self._listening.cancel()
 
     async def _serve_timers(self) -> None:
-        self._changed = trio.Event()
         self._machine.handle_timer(now=trio.current_time())
         self._carry_out()
-        self._timer = self._machine.next_timer()
-        with trio.move_on_after(seconds_until(self._timer)):
-            await self._changed.wait()
+        with trio.CancelScope(deadline=self._machine.next_timer()) as self._timer:
+            await trio.sleep_forever()
 
     async def responds_at(self, endpoint: Endpoint, timeout: float) -> bool:
         """Return whether a node of the swarm is known to be at `endpoint`, or answers a ping in `timeout` seconds."""
@@ -132,8 +127,7 @@ class SwimDriver:
     def wake(self) -> None:
         """Carry out the machine's pending actions, and recheck its timers."""
         self._carry_out()
-        if self._machine.next_timer() < self._timer:
-            self._changed.set()
+        self._timer.deadline = self._machine.next_timer()
 
     def _carry_out(self) -> None:
         if events := self._machine.events():

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import trio
 
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.errors import StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
@@ -219,7 +220,7 @@ class PieceLists:
             async with open_tasks() as self._nursery:
                 task_status.started()
                 while True:
-                    await trio.sleep(SWEEP_INTERVAL)
+                    await trio.sleep_until(next_tick(SWEEP_INTERVAL))
                     self.piece_sources.sweep()
         finally:
             self.piece_sources.close()

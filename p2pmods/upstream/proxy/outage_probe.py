@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
+from p2pmods.upstream.net.circuit_breaker import PROBE_DURATION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,12 +25,21 @@ class OutageProbe:
     def __init__(self, client: ProxyClient, random_fraction: Callable[[], float] = random.random) -> None:
         self._client = client
         self._random = random_fraction
+        self._requested_at = trio.current_time()
+        self._requested = trio.lowlevel.ParkingLot()
+        client.reachability.on_request = self._on_request
+
+    def _on_request(self) -> None:
+        self._requested_at = trio.current_time()
+        self._requested.unpark_all()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Probe until canceled."""
         async with open_tasks() as nursery:
             task_status.started()
             while True:
+                if trio.current_time() > self._requested_at + PROBE_DURATION and not self._client.is_busy:
+                    await self._requested.park()
                 await trio.sleep(self._client.limits.probe_interval * (1 + self._random() / 4))
                 self._client.log_long_waits()
                 now = trio.current_time()

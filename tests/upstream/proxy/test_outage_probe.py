@@ -30,6 +30,7 @@ class UnreachableClient:
 
     def __init__(self) -> None:
         self.limits = LIMITS
+        self.is_busy = False
         self.reachability = HostReachability()
         self.authorities = frozenset({HOST})
         self.probe_times: list[float] = []
@@ -70,6 +71,16 @@ async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> No
     pauses = [round(after - before, 3) for before, after in zip(stub.probe_times, stub.probe_times[1:], strict=False)]
     assert set(pauses) == {INTERVAL * 1.2}
     assert stub.cancel_times[0] - stub.probe_times[0] == pytest.approx(LIMITS.probe_timeout)
+
+
+async def test_probing_resumes_with_the_first_request_after_a_long_pause(autojump_clock: MockClock) -> None:
+    stub = UnreachableClient()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run_probes, stub, 1100)
+        await trio.sleep(1001)
+        stub.probe_times.clear()
+        stub.reachability.begin_attempt(HOST, now=(requested_at := trio.current_time()))
+    assert stub.probe_times[0] == pytest.approx(requested_at + INTERVAL)
 
 
 async def test_reachable_host_is_not_probed(autojump_clock: MockClock) -> None:
