@@ -201,11 +201,14 @@ def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
 
 
 def _idle(options: argparse.Namespace, base: Path) -> int:
-    options.project = "bigzip"
-    with _open(options, base) as (lab, project, environ):
-        result = idle.measure_idle(_machines(lab, base / "quiet", environ), project, base, environ)
-    print(_aligned(idle.table(result)))
-    _write(options, asdict(result))
+    results = {}
+    for swarm in _chosen(options.swarm, {name: name for name in idle.SWARMS}):
+        with _open(options, base / swarm) as (lab, project, environ), running_upstream(lab, project.modules, environ):
+            machines = _machines(lab, base / swarm, environ)
+            result = idle.measure_idle(machines, project, base / swarm, environ, swarm)
+        print(f"swarm: {swarm}", _aligned(idle.table(result)), _aligned(idle.node_table(result)), "", sep="\n\n")
+        results[swarm] = asdict(result)
+    _write(options, results)
     return 0
 
 
@@ -336,7 +339,7 @@ def _parser() -> argparse.ArgumentParser:
         "--swarm",
         default="own",
         metavar="KIND,…",
-        help="use these kinds of swarm in `room`: own (a team) or public (default: own)",
+        help="use these kinds of swarm: own (a team), public or, only in `quiet`, both (default: own)",
     )
     nodes = parser.add_mutually_exclusive_group()
     nodes.add_argument(
