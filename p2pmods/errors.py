@@ -238,10 +238,13 @@ class WireError(P2pmodsError):
 
 
 class PeerError(P2pmodsError):
-    """A request to a peer failed, so the caller should try another. `node_id` is the peer or the dialed address."""
+    """A request to a peer failed, so the caller should try another.
+
+    `node_id` is the peer or the dialed address, or "" if the failure concerns no peer in particular.
+    """
 
     def __init__(self, node_id: str, reason: str) -> None:
-        super().__init__(f"peer {printable(node_id, 60)}: {reason}")
+        super().__init__(f"peer {printable(node_id, 60)}: {reason}" if node_id else reason)
         self.node_id = node_id
         self.reason = reason
 
