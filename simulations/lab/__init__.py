@@ -3,6 +3,8 @@
 Start with README.md, and then `__main__.py`. The scenarios are:
 
 - `room`: `flash_crowd.py`, with the kinds of upstream in `mirrors.py`.
+- `overhead`: `lan_overhead.py`, with `time_breakdown.py`.
+- `upgrade`: `upgrade.py`.
 - `faults`: `faults.py`, `fault_scenario.py` and `fault_runner.py`.
 - `neighbour`: `offline_peer.py` and `peer_loss.py`.
 - `breakages`: `origin_failures.py`.

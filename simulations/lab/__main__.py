@@ -20,10 +20,12 @@ from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import DEFAULT_CACHE
 from simulations.bench.team_server import caddy_mirror
-from simulations.bench.workspace import ROOT, open_workspace
+from simulations.bench.upgrade_mirrors import project_upgrade
+from simulations.bench.workspace import ROOT, open_workspace, users_proxy
 from simulations.lab import (
     build_cache,
     idle,
+    lan_overhead,
     origin_failures,
     privacy_canary,
     server,
@@ -31,6 +33,7 @@ from simulations.lab import (
     suspend_resume,
     team_privacy,
     team_setup,
+    upgrade,
 )
 from simulations.lab.caddy_subsets import make_subsets
 from simulations.lab.fault_runner import FaultRunner, format_verdicts
@@ -95,6 +98,47 @@ def _flash_crowd(options: argparse.Namespace, base: Path) -> int:
     print(_table(storms))
     _write(options, [asdict(storm) for storm in storms])
     return 1 if any(storm.failures for storm in storms) else 0
+
+
+def _lan_overhead(options: argparse.Namespace, base: Path) -> int:
+    options.project, options.uplink = "mixed", lan_overhead.UPLINK_MBIT
+    with _open(options, base) as (lab, project, environ):
+        environ["P2PMODS_LOG"] = "debug" if options.keep else "info"  # Debug logging costs CPU time.
+
+        def crowd(name: str) -> FlashCrowd:
+            print(f"lab: {name} …", file=sys.stderr, flush=True)
+            return FlashCrowd(lab, _machines(lab, base / name, environ, options.older), project, environ)
+
+        rounds = [(crowd(f"alone-{i}").alone(), crowd(f"mesh-{i}").mesh()) for i in range(1, options.rounds + 1)]
+    print(_aligned(lan_overhead.table(rounds)))
+    print(lan_overhead.summary(rounds))
+    _write(options, [[asdict(storm) for storm in pair] for pair in rounds])
+    return _report_failures([storm for pair in rounds for storm in pair])
+
+
+def _upgrade(options: argparse.Namespace, base: Path) -> int:
+    with open_workspace(FULL) as workspace:
+        proxy = users_proxy(workspace.go, os.environ, options.upstream)
+        releases = project_upgrade(workspace, options.project, proxy, options.cache)
+    project, environ = upgrade.new_release(releases), base_environ(_go())
+    with open_lab(options.machines, uplink_mbit=options.uplink, lan_mbit=options.lan) as lab:
+        single, machines = (_machines(lab, base / name, environ, options.older) for name in ("alone", "mesh"))
+        with running_upstream(lab, project.modules, environ):
+            upgrade.install_old_release(releases, [single[0], *machines])
+        alone = FlashCrowd(lab, single, project, environ).alone()
+        together = FlashCrowd(lab, machines, project, environ).mesh()
+    print(_aligned(upgrade.table(alone, together)))
+    _write(options, [asdict(alone), asdict(together)])
+    is_missed = together.upstream_bytes > upgrade.MAX_RATIO * alone.upstream_bytes
+    return _report_failures([alone, together]) or int(is_missed)
+
+
+def _report_failures(storms: Sequence[StormResult]) -> int:
+    """Print the output of each `go` command that failed, and return the exit status."""
+    failures = [failure for storm in storms for failure in storm.failures]
+    for failure in failures:
+        print(f"FAILED: {failure}")
+    return 1 if failures else 0
 
 
 def _offline_peer(options: argparse.Namespace, base: Path) -> int:
@@ -239,6 +283,8 @@ _SCENARIOS: Final = {
     "arrival": _simultaneous_start,
     "compiled": _build_cache,
     "room": _flash_crowd,
+    "overhead": _lan_overhead,
+    "upgrade": _upgrade,
     "neighbour": _offline_peer,
     "faults": _faults,
     "breakages": _origin_failures,
@@ -306,8 +352,9 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--project",
         default="caddy",
-        help="use this project: caddy, prometheus, bigzip, or a MODULE@VERSION that has a go.sum (default: caddy)",
+        help="use this project: caddy, prometheus, bigzip, mixed or a MODULE@VERSION with a go.sum (default: caddy)",
     )
+    add("--rounds", type=int, default=5, metavar="N", help="run N rounds of `overhead` (default: 5)")
     add("--package", default="./cmd/caddy", help="build this package in `compiled` (default: %(default)s)")
     add(
         "--round-trip",
@@ -364,7 +411,7 @@ def _table(storms: Sequence[StormResult]) -> str:
     rows = [(*headings, "zip copies", "metadata copies", "upstream MB", "CPU", "")]
     for storm in storms:
         ratio = f"{storm.seconds / alone[storm.mirror]:.2f}" if storm.mirror in alone else ""
-        megabytes = f"{(storm.zip_bytes + storm.small_bytes) / 1e6:.1f}"
+        megabytes = f"{storm.upstream_bytes / 1e6:.1f}"
         remark = "VOID: CPU-bound" if storm.is_void else ""
         if storm.failures:
             remark = f"{len(storm.failures)} FAILED: {storm.failures[0].splitlines()[-1][:150]}"

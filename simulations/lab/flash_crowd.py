@@ -26,6 +26,7 @@ from simulations.lab.machines import (
 from simulations.lab.mirrors import LOGIN, PUBLIC_MIRROR
 from simulations.lab.public_sumdb_node import PUBLIC_VARIABLE
 from simulations.lab.slow_clock_node import SLOWER_VARIABLE
+from simulations.lab.time_breakdown import Sampler, TimeBreakdown
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -61,11 +62,16 @@ class StormResult:
     cpu: float
     nodes: tuple[dict[str, Any], ...]
     requests_by_kind: dict[str, int]  # zip (downloads and probes), info, mod, lookup, tile, …
+    breakdown: TimeBreakdown
 
     @property
     def seconds(self) -> float:
         """The time until the last machine had everything."""
         return max(download.seconds for download in self.downloads)
+
+    @property
+    def upstream_bytes(self) -> int:
+        return self.zip_bytes + self.small_bytes
 
     @property
     def copies(self) -> float:
@@ -109,7 +115,9 @@ class FlashCrowd:
         self._project = project
         self._environ = environ
         self._mirror = mirror
-        self._settings = [*common_flags(project, mirror=mirror), "--module-cache", "off"]
+        self._settings = common_flags(project, mirror=mirror)
+        if not project.is_upgrade:
+            self._settings += ["--module-cache", "off"]
         self._swarm = swarm
 
     def alone(self) -> StormResult:
@@ -171,8 +179,9 @@ class FlashCrowd:
         modules, has_ranges = self._project.modules, self._mirror.has_ranges
         with running_upstream(self._lab, modules, self._environ, login=login, has_ranges=has_ranges) as upstream:
             time.sleep(SETTLE_DELAY)
-            with measuring_cpu() as cpu:
-                downloads = download_all(machines, self._project, proxies)
+            sampler = Sampler(upstream.pid, self._lab.uplink_mbit, [machine.node_pid for machine in nodes])
+            downloads = download_all(machines, self._project, proxies, sampler.sample)
+            breakdown = sampler.finish()
             sent = upstream.tally()
             statuses = tuple(control(machine, "status") for machine in nodes)
         zips = {path: row for path, row in sent.items() if path.endswith(".zip")}
@@ -194,9 +203,10 @@ class FlashCrowd:
             sum(sizes.values()),
             sum(metadata_requests) / max(len(metadata_requests), 1),
             self._lab.min_download_time(sum(sizes.values()), len(machines)),
-            cpu[0],
+            breakdown.utilization,
             statuses,
             dict(by_kind),
+            breakdown,
         )
 
 

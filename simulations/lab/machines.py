@@ -36,13 +36,14 @@ class Project:
     """A main module to download.
 
     `source` has its go.mod and go.sum, and `modules` has everything that they list, in the layout of a proxy. `sumdb`
-    is the GOSUMDB value for it.
+    is the GOSUMDB value for it. With `is_upgrade`, machines keep their module caches, and their nodes use them.
     """
 
     name: str
     source: Path
     modules: Path
     sumdb: str = "sum.golang.org"
+    is_upgrade: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +73,7 @@ class Machine:
         self._go = go
         self._environ = environ
         self._download: subprocess.Popen[str] | None = None
+        self.node_pid = 0  # The process ID of the node that `node` started last.
         directory.mkdir(parents=True)
 
     @property
@@ -88,6 +90,7 @@ class Machine:
         """
         with self.start_node(*settings, environ=environ, module=module) as child:
             child.read_line("ready ")
+            self.node_pid = child.pid
             yield child
 
     def start_node(self, *settings: str, environ: Mapping[str, str] | None = None, module: str = "p2pmods") -> Child:
@@ -102,10 +105,11 @@ class Machine:
         return Child(command, directory=self._checkout, environ=settings, deadline=PROCESS_TIMEOUT)
 
     def fresh_download(self, project: Project, goproxy: str) -> subprocess.Popen[str]:
-        """Start `go mod download` with an empty module cache."""
+        """Start `go mod download` with an empty module cache, unless the project is an upgrade."""
         work = self.directory / "work"
         shutil.rmtree(work, ignore_errors=True)
-        shutil.rmtree(self.directory / "modcache", ignore_errors=True)
+        if not project.is_upgrade:
+            shutil.rmtree(self.directory / "modcache", ignore_errors=True)
         work.mkdir()
         for file in ("go.mod", "go.sum"):
             shutil.copyfile(project.source / file, work / file)
@@ -133,8 +137,8 @@ class Machine:
         """Return the environment of every process on this machine."""
         settings = {**self._environ, **go_settings(self.directory / "gopath")}
         return {
-            **settings,
             "P2PMODS_LOG": "debug",
+            **settings,
             "GOMODCACHE": str(self.directory / "modcache"),
             "HOME": str(self.directory),
         }
@@ -180,6 +184,7 @@ class RunningUpstream:
 
     def __init__(self, child: Child) -> None:
         self._child = child
+        self.pid = child.pid
 
     def tally(self) -> dict[str, dict[str, int]]:
         """Return the `requests` and `bytes` for each path since the upstream started."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
-from simulations.bench.upstream import Publisher, go_mod
+from simulations.bench.upstream import Publisher, go_mod, small_modules
 from simulations.lab.machines import Project
 
 if TYPE_CHECKING:
@@ -25,7 +25,16 @@ def make_bigzip(directory: Path) -> Project:
     return write_project("bigzip", directory, publisher, [BIG])
 
 
-SYNTHETIC_PROJECTS: Final = {"bigzip": make_bigzip}
+def make_mixed(directory: Path) -> Project:
+    """Create a project with 40 small modules and the 40 MB zip, which `go` requests last."""
+    publisher = Publisher()
+    directory.mkdir(parents=True, exist_ok=True)
+    publisher.publish_graph(directory)
+    publisher.publish_large(BIG, BIG_MB)
+    return write_project("mixed", directory, publisher, [*small_modules(), BIG])
+
+
+SYNTHETIC_PROJECTS: Final = {"bigzip": make_bigzip, "mixed": make_mixed}
 
 
 def write_project(name: str, directory: Path, publisher: Publisher, needed: Iterable[ModuleVersion]) -> Project:

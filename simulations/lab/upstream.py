@@ -36,7 +36,8 @@ _MAX_HEAD: Final = 16 << 10
 _CHUNK_SIZE: Final = 32 << 10
 _SEND_BUFFER: Final = 64 << 10  # Small, so that an interrupted response is counted about as far as it was delivered.
 _HASH_SIZE: Final = 32
-_RANGE: Final = re.compile(rb"\r\nRange: bytes=([0-9]{1,15})-([0-9]{0,15})\r\n")
+_RANGE: Final = re.compile(rb"\r\nRange: bytes=(?!-\r)([0-9]{0,15})-([0-9]{0,15})\r\n")
+_ETAG: Final = b'ETag: "immutable"\r\n'  # The files never change, so every If-Range matches.
 _PORTAL_PAGE: Final = b"<!DOCTYPE html><title>Welcome to the hotel</title><form><input name=room></form>\n"
 
 
@@ -132,12 +133,12 @@ class LabUpstream:
             await stream.send_all(_head(404, 10, b"text/plain; charset=utf-8") + b"not found\n" * has_body)
             return
         descriptor, size = found
-        start, end = (0, size) if part is None else (int(part[1]), min(int(part[2] or size) + 1, size))
+        start, end = (0, size) if part is None else _bounds(part[1], part[2], size)
         try:
             with self._sending(client, path) as body:
                 length = max(end - start, 0)
                 content_range = b"" if part is None else b"Content-Range: bytes %d-%d/%d\r\n" % (start, end - 1, size)
-                ranges = b"Accept-Ranges: bytes\r\n" * self._has_ranges
+                ranges = (b"Accept-Ranges: bytes\r\n" + _ETAG) * self._has_ranges
                 await stream.send_all(_head(200 if part is None else 206, length, more=ranges + content_range))
                 while has_body and body.sent < length:
                     chunk = os.pread(descriptor, min(_CHUNK_SIZE, length - body.sent), start + body.sent)
@@ -175,6 +176,11 @@ class LabUpstream:
         except (OSError, ValueError):
             pass
         return None
+
+
+def _bounds(first: bytes, last: bytes, size: int) -> tuple[int, int]:
+    """Return the start and end offsets of the range `first-last`. Without `first`, it is the last `last` bytes."""
+    return (int(first), min(int(last or size) + 1, size)) if first else (max(size - int(last), 0), size)
 
 
 def _head(status: int, length: int, kind: bytes = b"application/octet-stream", more: bytes = b"") -> bytes:
