@@ -28,7 +28,7 @@ from p2pmods.protocol.transfer.messages import (
     pack_announcement,
     piece_count,
 )
-from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY, PieceOffer
+from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY, EARLY_ANNOUNCE_DELAY, PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
@@ -91,7 +91,7 @@ class _Source:
 
     def changed(self, now: float) -> None:
         if self.followers:
-            self.due = min(self.due, now + ANNOUNCE_DELAY)
+            self.due = min(self.due, now + (EARLY_ANNOUNCE_DELAY if self.offer.is_early else ANNOUNCE_DELAY))
 
 
 class Pieces:

@@ -220,6 +220,10 @@ class IncomingFileReader:
         self._offset += len(chunk)
         return chunk
 
+    async def wait_for_multiple(self, length: int) -> None:
+        """Wait until this reader can reach the next multiple of `length` bytes, or the end. Raise FetchStopped."""
+        await self._incoming.wait_beyond(self._offset - self._offset % length + length - 1, self._generation)
+
     def _read(self, length: int) -> bytes:
         """Read through this reader's own descriptor, because the file's may be closed once the file is stored."""
         if self._descriptor is None:

@@ -196,6 +196,7 @@ class _PieceTransfer:
         self._scopes: dict[int, trio.CancelScope] = {}  # the cancel scope of each request in flight
         self._changed = trio.lowlevel.ParkingLot()
         self._failure: Exception | None = None
+        self._last_peer_error: PeerError | None = None  # explains why no peer is left
 
     async def download(self, sources: Sequence[str]) -> list[str]:
         self._client.piece_sources.add(self._source)
@@ -206,7 +207,8 @@ class _PieceTransfer:
                 try:
                     await self._request_pieces(tasks)
                 except PeerError as error:
-                    self._fail(error)
+                    last = self._last_peer_error
+                    self._fail(error if last is None else PeerError("", f"{error.reason}: {last}"))
                 tasks.cancel_scope.cancel()
             if self._failure is not None:
                 raise self._failure
@@ -241,18 +243,16 @@ class _PieceTransfer:
             with trio.move_on_at(self._machine.next_timer(now=now)):
                 await self._changed.park()
 
-    def _publish(self) -> None:
-        self._source.changed()
-        self._changed.unpark_all()
-
     # Followed peers
 
     def _add(self, node: str) -> None:
         self._machine.add(node)
         self._changed.unpark_all()
 
-    def _unfollow(self, node: str) -> None:
-        """Stop following a node that has nothing more to offer."""
+    def _unfollow(self, node: str, error: PeerError) -> None:
+        """Stop following a node that has failed a request for pieces."""
+        log.debug("piece request failed", peer=node, reason=str(error))
+        self._last_peer_error = error
         if node in self._followed:
             self._followed[node].cancel()
 
@@ -267,6 +267,7 @@ class _PieceTransfer:
             self._client.ban(node)
         except PeerError as error:
             log.debug("peer stopped serving pieces", peer=node, reason=str(error))
+            self._last_peer_error = error
         except StoreError as error:
             self._fail(error)
         finally:
@@ -291,10 +292,9 @@ class _PieceTransfer:
             if error.code == BUSY:
                 self._picker.busy(request.node, now=trio.current_time())
             else:
-                self._unfollow(request.node)
+                self._unfollow(request.node, error)
         except PeerError as error:
-            log.debug("piece request failed", peer=request.node, reason=str(error))
-            self._unfollow(request.node)
+            self._unfollow(request.node, error)
         except StoreError as error:
             self._fail(error)
         finally:
@@ -317,7 +317,9 @@ class _PieceTransfer:
         self._client.by_peer.add(node, len(data), module=f"{self._name.path}@{self._name.version}")
         for request in redundant:
             self._scopes[id(request)].cancel()
-        self._publish()
+        self._source.changed()
+        if self._picker.is_complete:  # Otherwise, there is nothing new to request until this request ends.
+            self._changed.unpark_all()
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error

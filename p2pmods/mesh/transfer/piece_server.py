@@ -25,7 +25,6 @@ from p2pmods.protocol.transfer.messages import (
     Pieces,
     pack_announcement,
 )
-from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 
 if TYPE_CHECKING:
@@ -124,7 +123,7 @@ class PieceServer:
                     await _send_announcements(call, announcements)
                 else:
                     await source.wait()
-                    await trio.sleep(ANNOUNCE_DELAY)
+                    await source.collect()
         except PieceSourceStopped as error:
             await call.refuse(STOPPED, str(error))
 

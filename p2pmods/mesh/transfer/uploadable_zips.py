@@ -19,8 +19,8 @@ from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, Inc
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.transfer.messages import PIECE_SIZE, Announcement, GetPieces, ZipName
-from p2pmods.protocol.transfer.piece_announcements import PieceOffer
+from p2pmods.protocol.transfer.messages import BATCH_SIZE, PIECE_SIZE, Announcement, GetPieces, ZipName
+from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY, EARLY_ANNOUNCE_DELAY, PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 from p2pmods.store.datadir import fs
@@ -70,6 +70,7 @@ class PieceSource:
         self._descriptor: int | None = None
         self._stop_reason: str | None = None
         self._waiters = trio.lowlevel.ParkingLot()
+        self._is_urgent = trio.Event()  # set once announcements may no longer wait for EARLY_ANNOUNCE_DELAY
         gate.watch(self.changed)
 
     @property
@@ -97,6 +98,8 @@ class PieceSource:
     def changed(self) -> None:
         """Wake the followers' tasks, because there may be something to announce."""
         self._waiters.unpark_all()
+        if not self.offer.is_early or self._stop_reason is not None:
+            self._is_urgent.set()
 
     def stop(self, reason: str) -> None:
         """Stop uploading, and notify the followers. This is idempotent."""
@@ -111,6 +114,14 @@ class PieceSource:
         with trio.move_on_at(self.offer.next_timer()):
             await self._waiters.park()
         self.check()
+
+    async def collect(self) -> None:
+        """Wait briefly for further changes, so that they can be announced together."""
+        if self.offer.is_early:
+            with trio.move_on_after(EARLY_ANNOUNCE_DELAY):
+                await self._is_urgent.wait()
+        else:
+            await trio.sleep(ANNOUNCE_DELAY)
 
     def check(self) -> None:
         """Raise PieceSourceStopped if the source has stopped or its gate is permanently closed."""
@@ -191,6 +202,7 @@ class PieceSources:
 
 
 HASH_BATCH_SIZE: Final = 64  # pieces of a stored file that are hashed in one batch
+MAX_BATCH_DELAY: Final = 0.2  # seconds after which an incomplete batch of an incoming file is listed
 SWEEP_INTERVAL: Final = 20.0  # seconds between checks for unused sources
 
 
@@ -256,7 +268,7 @@ class PieceLists:
         return source
 
     async def _hash_incoming(self, source: PieceSource, incoming: IncomingFile) -> None:
-        """Extend the piece list as an incoming file grows."""
+        """Extend the piece list as an incoming file grows, a batch at a time."""
         rest = b""
         size = 0
         try:
@@ -268,6 +280,8 @@ class PieceLists:
                         source.pieces.append(hashlib.sha256(rest[:PIECE_SIZE]).digest())
                         rest = rest[PIECE_SIZE:]
                     source.grew()
+                    with trio.move_on_after(MAX_BATCH_DELAY):
+                        await reader.wait_for_multiple(BATCH_SIZE * PIECE_SIZE)
             source.use_descriptor(incoming.open())  # Open the file before it is moved into the store.
         except (FetchStopped, StoreError) as error:
             source.stop(str(error))

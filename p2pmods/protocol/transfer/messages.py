@@ -233,6 +233,9 @@ PIECE_SIZE: Final = 64 << 10  # bytes
 MAX_PIECES: Final = -(-MAX_ZIP // PIECE_SIZE)
 HASHES_PER_MESSAGE: Final = 512  # hashes in one message; a list is signed at every multiple of this
 MAX_PIECES_PER_REQUEST: Final = 16  # pieces in one request
+# A zip that is still arriving is listed, assigned and requested in aligned batches of this many pieces if possible,
+# because the messages about a piece cost more CPU time than its bytes.
+BATCH_SIZE: Final = 8
 MAX_OTHER_FOLLOWERS: Final = 16  # records in one OtherFollowers
 PUBLIC_KEY_SIZE: Final = 32
 

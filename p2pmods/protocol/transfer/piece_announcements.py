@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 
 ANNOUNCE_DELAY: Final = 0.02  # seconds for which a driver collects announcements before it sends them
+# Replaces ANNOUNCE_DELAY between downloaders until the piece list is complete. They are waiting for the upstream
+# anyway, and the number of their announcements grows with the square of their number.
+EARLY_ANNOUNCE_DELAY: Final = 0.25
 
 
 @dataclass(slots=True)
@@ -63,6 +66,11 @@ class PieceOffer:
     @property
     def is_followed(self) -> bool:
         return bool(self._followers)
+
+    @property
+    def is_early(self) -> bool:
+        """Whether EARLY_ANNOUNCE_DELAY applies."""
+        return self._signing_key is None and not self.pieces.is_complete
 
     def grew(self, *, now: float) -> None:
         """Record that the piece list has grown, and that this node has all of its pieces."""

@@ -13,8 +13,8 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.transfer.bitfield import first_bits, random_piece, run_length, span
-from p2pmods.protocol.transfer.messages import MAX_PIECES_PER_REQUEST
+from p2pmods.protocol.transfer.bitfield import first_bits, lowest, random_piece, run_length, span
+from p2pmods.protocol.transfer.messages import BATCH_SIZE, MAX_PIECES_PER_REQUEST
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -178,6 +178,9 @@ class PiecePicker:
 
     def _choose(self, node: str, neighbor: _Neighbor, candidates: int) -> PieceRequest:
         first = self._rarest(candidates)
+        if not self.is_list_complete:
+            batch = candidates & span(first - first % BATCH_SIZE, BATCH_SIZE)
+            return PieceRequest(node, lowest(batch), run_length(batch, lowest(batch), BATCH_SIZE))
         available = max(1, sum(bool(other.has & candidates) for other in self._neighbors.values()))
         share = -(-candidates.bit_count() // (_SHARES * available))
         return PieceRequest(node, first, run_length(candidates, first, max(1, min(MAX_PIECES_PER_REQUEST, share))))

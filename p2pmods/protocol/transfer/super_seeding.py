@@ -19,6 +19,8 @@ from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.protocol.transfer.messages import BATCH_SIZE
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -235,6 +237,9 @@ class PieceDistribution:
     def _assign(self, piece: int, now: float) -> None:
         """Assign a piece to the follower with the fewest assigned pieces among those that lack it.
 
+        A follower that is assigned the previous piece of the same batch goes first, except at the start of the zip,
+        which may be too small to give each follower a batch to pass on.
+
         The piece must be in `_assignable`, which ensures that this follower has capacity. Late followers are assigned
         nothing, so a piece that only they lack is opened.
         """
@@ -243,7 +248,9 @@ class PieceDistribution:
         if not lacking:
             self._open |= 1 << piece
             return
-        follower = min(lacking, key=lambda peer: len(peer.assigned))
+        previous = piece - 1 if piece % BATCH_SIZE and piece >= BATCH_SIZE * len(followers) else None
+        available = [peer for peer in lacking if len(peer.assigned) < MAX_ASSIGNED]
+        follower = min(available, key=lambda peer: (previous not in peer.assigned, len(peer.assigned)))
         if not follower.assigned:
             follower.active_at, follower.sent_before = now, self._sent
         follower.shown |= 1 << piece

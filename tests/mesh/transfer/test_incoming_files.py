@@ -14,6 +14,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.store.files.temp import TempFile
 from tests.mesh.fakes import open_gate
@@ -128,6 +129,27 @@ async def test_record_does_not_end_a_rate_limit_pause(receiver: Spool) -> None:
     gate.comes_from_peer()
     incoming.write(b"PK")
     assert reports == [math.inf, math.inf, 0]
+
+
+async def test_peers_wait_for_a_delta_and_never_see_a_wrong_candidate(receiver: Spool) -> None:
+    reports: list[tuple[int, float]] = []
+    gate = open_gate()
+    incoming = IncomingFile(receiver, gate, lambda _size, shown, limited: reports.append((shown, limited)))
+    async with trio.open_nursery() as nursery:
+        reading = ReaderTask(nursery, incoming)
+        incoming.on_delta_progress()
+        receiver.write_at(0, b"wrong candidate")
+        incoming.on_delta_progress()
+        assert reports == [(0, PROGRESS_TTL)] * 2
+        incoming.finish()
+        await wait_all_tasks_blocked()
+        assert (reading.data, reading.end) == (b"", "")
+        receiver.restart()
+        incoming.restart()
+        incoming.on_servers([SERVER])
+        incoming.write(b"whole zip")
+        incoming.finish()
+    assert (reading.data, reading.end) == (b"whole zip", "complete")
 
 
 async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.protocol.transfer.bitfield import first_bits, span
-from p2pmods.protocol.transfer.messages import MAX_PIECES_PER_REQUEST
+from p2pmods.protocol.transfer.messages import BATCH_SIZE, MAX_PIECES_PER_REQUEST
 from p2pmods.protocol.transfer.piece_picker import (
     BUSY_RETRY_DELAY,
     ENDGAME_HEDGE_DELAY,
@@ -174,6 +174,13 @@ def test_busy_neighbor_is_not_asked_for_a_while() -> None:
     assert picker.next(now=BUSY_RETRY_DELAY / 2) == []
     assert picker.next_timer(now=BUSY_RETRY_DELAY / 2) == BUSY_RETRY_DELAY
     assert picker.next(now=BUSY_RETRY_DELAY) != []
+
+
+def test_a_growing_zip_takes_one_request_per_batch() -> None:
+    pieces = first_bits(2 * BATCH_SIZE + 3)
+    requests = make_picker(pieces.bit_length(), complete=False, ann=pieces, bob=pieces).next(now=0)
+    assert covered(requests) == pieces
+    assert len(requests) == 3
 
 
 def test_a_growing_list_is_never_complete() -> None:

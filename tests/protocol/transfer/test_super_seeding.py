@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.bitfield import first_bits, iter_pieces
-from p2pmods.protocol.transfer.messages import MAX_PIECES
+from p2pmods.protocol.transfer.messages import BATCH_SIZE, MAX_PIECES
 from p2pmods.protocol.transfer.super_seeding import (
     BUSY_DELAY,
     LATE_TIMEOUT,
@@ -54,6 +54,15 @@ def test_each_piece_is_shown_to_one_follower() -> None:
     assigned = [shown(distribution, node) for node in ("ann", "bob", "eve")]
     assert sorted(piece for pieces in assigned for piece in pieces) == list(range(6))
     assert [len(pieces) for pieces in assigned] == [2, 2, 2]
+
+
+def test_a_follower_that_keeps_up_is_assigned_whole_batches() -> None:
+    distribution = make_distribution(2 * BATCH_SIZE, "ann", "bob")
+    for node in ("ann", "bob"):
+        download(distribution, node, *shown(distribution, node))
+    distribution.grew(4 * BATCH_SIZE, now=0)
+    assert shown(distribution, "ann") >= set(range(2 * BATCH_SIZE, 3 * BATCH_SIZE))
+    assert shown(distribution, "bob") >= set(range(3 * BATCH_SIZE, 4 * BATCH_SIZE))
 
 
 def test_non_follower_is_shown_no_assigned_piece() -> None:
