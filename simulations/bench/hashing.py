@@ -39,7 +39,7 @@ def hash_rows(workspace: Workspace) -> list[Row]:
     notes = (f"{len(zips)} zips, {megabytes:.0f} MB, identical hashes",)
     return [
         Row("h1 hash, trusted source", "s", fast, go_times, Target("≤", 0.5), (*notes, "baseline is Go's dirhash")),
-        Row("h1 hash, untrusted source", "s", exact, go_times, None, ("the same zips, decompressed with zlib",)),
+        Row("h1 hash, untrusted source", "s", exact, go_times, None, ("the same zips, with the strict inflater",)),
     ]
 
 
@@ -50,7 +50,7 @@ def _time_hashes(go: Child, path: Path) -> tuple[float, float, float]:
     go.write_line(str(path))
     go_seconds, go_h1 = go.read_line().split()
     if not go_h1 == exact_h1 == h1:
-        raise BenchFailed(f"{path.name}: the fast reader says {h1}, zlib {exact_h1}, Go {go_h1}")
+        raise BenchFailed(f"{path.name}: the fast reader says {h1}, the strict one {exact_h1}, Go {go_h1}")
     return fast, exact, float(go_seconds)
 
 

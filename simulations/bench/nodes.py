@@ -87,6 +87,11 @@ class BenchNode:
                 return float("inf")
             time.sleep(POLL_INTERVAL)
 
+    def require_proven(self, seconds: float) -> None:
+        """Wait until all files are verified. Raises BenchFailed if that takes longer than `seconds`."""
+        if self.wait_proven(seconds) > seconds:
+            raise BenchFailed(f"some files were still unverified after {seconds:.0f} s")
+
 
 @contextmanager
 def running_node(

@@ -81,8 +81,7 @@ def create_token(node: BenchNode, name: str, *flags: str) -> str:
 def wait_uploaded(workspace: Workspace, node: BenchNode) -> None:
     """Wait until the node has verified all its files and written them to its bucket."""
     deadline = workspace.plan.proof_deadline
-    if node.wait_proven(deadline) > deadline:
-        raise BenchFailed(f"some files were still unverified after {deadline:.0f} s")
+    node.require_proven(deadline)
     wait_until(
         lambda: (queue := node.status()["bucket"]["uploads"]) is not None and queue["queued"] == 0, deadline, 0.5
     )

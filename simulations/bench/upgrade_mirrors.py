@@ -81,12 +81,8 @@ def huge_upgrade(workspace: Workspace) -> Upgrade:
             go_mod("example.org/m") + f"require {HUGE.path} {module.version}\n".encode(),
         )
         _write(directory / release / "go.sum", "\n".join([*publisher.sums[-2:], ""]).encode())
-    for path in (
-        "supported",
-        "latest",
-        *map(lookup_path, modules),
-        *(f"tile/{tile.path}" for tile in right_edge(log.size)),
-    ):
+    lookups = [f"lookup/{lookup_path(module)}" for module in modules]
+    for path in ("supported", "latest", *lookups, *(f"tile/{tile.path}" for tile in right_edge(log.size))):
         _write(directory / "modules" / "sumdb" / log.name / path, log.respond(path)[1])
     return _upgrade(f"{workspace.plan.huge_mb} MB zip", directory, log.verifier_key)
 

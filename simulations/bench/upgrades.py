@@ -165,7 +165,7 @@ class _Machine:
             proxy = Proxy(node.url, mirror.proxy.gosumdb) if node else mirror.proxy
             seconds = download_into(self.cache, remote, mirror.graph, proxy)
             if node:
-                node.wait_proven(remote.plan.proof_deadline)  # Deferred checksum lookups count as bytes.
+                node.require_proven(remote.plan.proof_deadline)  # Deferred checksum lookups count as bytes.
             usage = node.usage() if node else None
             zips = [line for line in upstream_requests(remote).elements() if line.endswith(".zip")]
             sample = Sample(seconds, upstream_bytes(), len(zips), usage.peak if usage else 0)
@@ -181,7 +181,7 @@ class _Machine:
         settings = {"P2PMODS_DELTA_DOWNLOADS": "false"} if mode == DELTAS_OFF else {}
         proxy = self.upgrade.mirror.proxy
         with running_node(remote, self.data, proxy, module_cache=self.cache, environ=settings) as node:
-            node.wait_proven(remote.plan.proof_deadline)
+            node.require_proven(remote.plan.proof_deadline)
             yield node
 
 
@@ -193,7 +193,7 @@ def _machine_with_old_release(workspace: Workspace, upgrade: Upgrade) -> Iterato
         with far_upstream(workspace, mirror.modules, _PREPARATION) as remote:
             with machine.node(remote, DELTAS) as node:
                 download_into(cache, remote, upgrade.old, Proxy(node.url, mirror.proxy.gosumdb))
-                node.wait_proven(remote.plan.proof_deadline)
+                node.require_proven(remote.plan.proof_deadline)
             # A node indexes the new files in Go's module cache once. That must not be repeated in every round.
             with machine.node(remote, DELTAS) as node:
                 _wait_idle(node)
