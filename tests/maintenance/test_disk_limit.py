@@ -384,7 +384,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
         assert not status["over"]
         assert (status["modules"], status["files"]) == (5, 12)
     zip_requests, world.limits = world.asked(".zip"), original_limits
-    async with world.node(disk_limit=limit) as client:
+    async with world.node(disk_limit=limit, delta_downloads=False) as client:
         for module in MODULES:
             response = await client.get(FileKey(module, FileKind.MOD))
             assert response.headers["P2pmods-Source"] == "store"
