@@ -6,6 +6,7 @@ import random
 import re
 import shutil
 import tempfile
+import zlib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import right_edge
-from p2pmods.testing.modzips import make_module_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from simulations.bench.children import BenchFailed
 from simulations.bench.graphs import Graph, fetch_graph
 from simulations.bench.remote_upstream import URL, Mirror, copy_upstream
@@ -71,7 +72,7 @@ def huge_upgrade(workspace: Workspace) -> Upgrade:
     for release, module, changed in zip(_RELEASES, modules, (packages, packages[::_CHANGED_PACKAGES]), strict=True):
         names = [f"package{package}/file{number}.bin" for package in changed for number in range(_FILES_PER_PACKAGE)]
         files |= {name: rng.randbytes(_FILE_SIZE) for name in names}
-        data = make_module_zip(module, files)
+        data = craft_zip(_uncompressed(f"{module}/{name}", content) for name, content in files.items())
         publisher.record(module, mod, data)
         info = f'{{"Version":"{module.version}"}}'.encode()
         for kind, content in {FileKind.INFO: info, FileKind.MOD: mod, FileKind.ZIP: data}.items():
@@ -85,6 +86,11 @@ def huge_upgrade(workspace: Workspace) -> Upgrade:
     for path in ("supported", "latest", *lookups, *(f"tile/{tile.path}" for tile in right_edge(log.size))):
         _write(directory / "modules" / "sumdb" / log.name / path, log.respond(path)[1])
     return _upgrade(f"{workspace.plan.huge_mb} MB zip", directory, log.verifier_key)
+
+
+def _uncompressed(name: str, content: bytes) -> CraftedEntry:
+    """Return an entry of stored deflate blocks, which a compressor would take much longer to make of random bytes."""
+    return CraftedEntry(name.encode(), content, raw=zlib.compress(content, 0, -zlib.MAX_WBITS))
 
 
 def _upgrade(name: str, directory: Path, gosumdb: str) -> Upgrade:
