@@ -186,7 +186,7 @@ class TlsStream:
 
 def _new_buffer() -> memoryview:
     """Return READ_SIZE bytes that use memory only once written. Most connections carry only small files."""
-    return memoryview(mmap.mmap(-1, READ_SIZE, access=mmap.ACCESS_COPY))
+    return memoryview(mmap.mmap(-1, READ_SIZE))
 
 
 def root_cause_message(error: BaseException) -> str:
