@@ -9,7 +9,7 @@ import math
 from typing import Final
 
 PROBE_INTERVAL: Final = 1.0  # seconds
-IDLE_INTERVAL: Final = 5.0  # seconds between probes while idle
+IDLE_INTERVAL: Final = 8.0  # seconds between probes while idle; they are most of the CPU time of an idle node
 IDLE_AFTER: Final = 60.0  # seconds without a membership update after which a node is idle
 MIN_PROBE_TIMEOUT: Final = 0.5  # seconds to wait for a direct ack before probing indirectly
 MAX_PROBE_TIMEOUT: Final = 2.0
