@@ -142,10 +142,10 @@ def _start_node(machine: Machine, project: Project, role: str, swarm: str) -> Ch
 
 
 def _have_no_work(nodes: Sequence[Child]) -> bool:
-    """Return whether the nodes together use less than half a second of CPU time in the next 30 seconds."""
-    before = sum(_process_counters(node.pid)[0] for node in nodes)
+    """Return whether each node uses less than half a second of CPU time in the next 30 seconds."""
+    before = [_process_counters(node.pid)[0] for node in nodes]
     time.sleep(30)
-    return sum(_process_counters(node.pid)[0] for node in nodes) < before + 0.5
+    return all(_process_counters(node.pid)[0] < cpu + 0.5 for node, cpu in zip(nodes, before, strict=True))
 
 
 def _process_counters(pid: int) -> tuple[float, int]:
