@@ -228,13 +228,18 @@ class Database:
             with ExitStack() as stack:
                 connection = stack.enter_context(closing(connection or self._connect()))
                 result = work(connection)
-                with self._read_lock:
-                    if self._spare is None and not self._closed and rebuilds == self.rebuilds:
-                        self._spare = connection
-                        stack.pop_all()
+                if self._keep_as_spare(connection, rebuilds):
+                    stack.pop_all()
                 return result
 
         return self._run_or_rebuild(run)
+
+    def _keep_as_spare(self, connection: sqlite3.Connection, rebuilds_before: int) -> bool:
+        with self._read_lock:
+            is_kept = self._spare is None and not self._closed and self.rebuilds == rebuilds_before
+            if is_kept:
+                self._spare = connection
+            return is_kept
 
     def query(self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run `work` on the reading connection. It may raise CorruptIndex to trigger a rebuild. Raises StoreError."""
