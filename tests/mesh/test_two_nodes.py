@@ -427,3 +427,12 @@ async def test_link_to_a_live_member_is_rarely_pinged_until_the_member_is_suspec
     mesh.links.is_probed = lambda _node: False
     mesh._on_membership_events([Suspected(bob.node_id)])
     assert max(link.mux.next_timer() for link in mesh.links.table) <= trio.current_time() + IDLE_PING_INTERVAL
+
+
+async def test_idle_check_tolerates_a_connection_that_is_still_in_its_handshake(cluster: Cluster) -> None:
+    mesh = (await cluster.start("ann")).node.mesh
+    assert mesh is not None
+    async with await trio.open_tcp_stream("127.0.0.1", mesh.sockets.port):
+        await wait_until(lambda: len(mesh.links.table) == 1)
+        mesh.links.close_idle()
+        assert [link.reason for link in mesh.links.table] == [""]

@@ -485,6 +485,6 @@ class Links:
         """Close idle links, and apply the current ping interval to the rest."""
         self.table.close_idle(now=trio.current_time())
         for link in self.table:
-            is_probed = self.is_probed(link.peer)
+            is_probed = link.is_secure and self.is_probed(link.peer)  # Before the handshake, it has no node ID.
             link.mux.set_ping_interval(self.limits.crowded_ping_interval if is_probed else self.table.ping_interval)
             link.flush()  # This updates its timer.
