@@ -238,7 +238,8 @@ class PieceDistribution:
         """Assign a piece to the follower with the fewest assigned pieces among those that lack it.
 
         A follower that is assigned the previous piece of the same batch goes first, except at the start of the zip,
-        which may be too small to give each follower a batch to pass on.
+        which may be too small to give each follower a batch to pass on. Idle followers take turns, because each one
+        must then upload its batch to the others.
 
         The piece must be in `_assignable`, which ensures that this follower has capacity. Late followers are assigned
         nothing, so a piece that only they lack is opened.
@@ -250,7 +251,9 @@ class PieceDistribution:
             return
         previous = piece - 1 if piece % BATCH_SIZE and piece >= BATCH_SIZE * len(followers) else None
         available = [peer for peer in lacking if len(peer.assigned) < MAX_ASSIGNED]
-        follower = min(available, key=lambda peer: (previous not in peer.assigned, len(peer.assigned)))
+        follower = min(
+            available, key=lambda peer: (previous not in peer.assigned, len(peer.assigned), peer.active_at)
+        )
         if not follower.assigned:
             follower.active_at, follower.sent_before = now, self._sent
         follower.shown |= 1 << piece

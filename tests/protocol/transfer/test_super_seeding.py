@@ -65,6 +65,18 @@ def test_a_follower_that_keeps_up_is_assigned_whole_batches() -> None:
     assert shown(distribution, "bob") >= set(range(3 * BATCH_SIZE, 4 * BATCH_SIZE))
 
 
+def test_idle_followers_take_turns() -> None:
+    followers = ("ann", "bob", "eve")
+    distribution = make_distribution(0, *followers)
+    for batch in range(1, 10):
+        distribution.grew(batch * BATCH_SIZE, now=batch / 10)
+        for node in followers:
+            fresh = [piece for piece in shown(distribution, node) if piece >= (batch - 1) * BATCH_SIZE]
+            download(distribution, node, *fresh, now=batch / 10)
+    counts = [len(shown(distribution, node)) for node in followers]
+    assert max(counts) - min(counts) < BATCH_SIZE
+
+
 def test_non_follower_is_shown_no_assigned_piece() -> None:
     assert shown(make_distribution(6, "ann"), "mallory") == set()
 
