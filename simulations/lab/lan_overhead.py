@@ -22,7 +22,7 @@ UPLINK_MBIT: Final = 40.0
 def table(rounds: Rounds) -> list[tuple[str, ...]]:
     """Return a row for each storm."""
     parts = "uplink busy", "CPU-bound", "waiting", "CPU of nodes", "CPU of go", "other CPU"
-    rows = [("round", "machines", "time", "/ alone", "zip copies", *parts)]
+    rows: list[tuple[str, ...]] = [("round", "machines", "time", "/ alone", "zip copies", *parts)]
     for number, (alone, together) in enumerate(rounds, start=1):
         for storm in (alone, together):
             totals = f"{storm.seconds:.1f} s", f"{storm.seconds / alone.seconds:.2f}", f"{storm.copies:.3f}"

@@ -49,7 +49,7 @@ def install_old_release(upgrade: Upgrade, machines: Sequence[Machine]) -> None:
 
 def table(alone: StormResult, together: StormResult) -> list[tuple[str, ...]]:
     """Return a row for each storm."""
-    rows = [("machines", "time", "whole zips", "zip bytes sent", "all bytes sent", "/ alone")]
+    rows: list[tuple[str, ...]] = [("machines", "time", "whole zips", "zip bytes sent", "all bytes sent", "/ alone")]
     for storm in (alone, together):
         sizes = [f"{size / 1e6:.2f} MB" for size in (storm.distinct_zip_bytes, storm.zip_bytes, storm.upstream_bytes)]
         ratio = storm.upstream_bytes / alone.upstream_bytes
