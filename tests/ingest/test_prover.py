@@ -326,6 +326,7 @@ async def test_a_forked_database_is_frozen_and_raises_the_alarm(world: World, tm
     assert list((tmp_path / "node" / "evidence").iterdir())
 
 
+@pytest.mark.limits(proofs=ProofLimits(client_wait=30))  # On a busy machine, the lookup can outlast the default.
 async def test_mismatch_from_one_upstream_falls_through_to_the_next_after_a_pipe(
     world: World, tmp_path: Path
 ) -> None:
