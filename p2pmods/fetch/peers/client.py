@@ -10,6 +10,7 @@ read before it is verified; see `p2pmods.ingest.streaming_gate_lookups`.
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
 
 PEERS: Final = "peers"
 MAX_NODES_IN_ERROR: Final = 3  # The maximum number of peers that an error message names.
+QUEUE_REPORT_INTERVAL: Final = 1.0  # Seconds between progress reports for downloads that may be queued.
 
 log = structlog.get_logger()
 
@@ -164,6 +166,8 @@ class PeerFetcher:
         self._prover = prover
         self._clock = clock
         self._stream_prover = stream_prover
+        self._leased: set[IncomingFile] = set()  # The downloads from the upstream that peers may be waiting for.
+        self._next_queue_report = -math.inf
 
     def meshes(self) -> list[Mesh]:
         """Return all meshes with the public one last, so that teammates are asked before public peers."""
@@ -405,7 +409,8 @@ class PeerFetcher:
             yield None
             return
         gate = self._stream_prover.gate_for_upstream(leases[-1].mesh, key)
-        incoming = IncomingFile(spool, gate, partial(report_progress, leases))
+        incoming = IncomingFile(spool, gate, partial(self._report_progress, leases))
+        self._leased.add(incoming)
         report_progress(leases, 0, 0, 0.0)
         try:
             with ExitStack() as shared:
@@ -414,8 +419,20 @@ class PeerFetcher:
                     shared.enter_context(held.mesh.incoming_files.share(key, held.lease.terms.token, incoming))
                 yield incoming
         finally:
+            self._leased.remove(incoming)
             if not gate.is_open or not gate.is_hashed:
                 gate.close("the download failed or could not be verified")
+
+    def _report_progress(self, leases: Sequence[HeldLease], size: int, visible_size: int, pause: float) -> None:
+        """Report a download's progress, which also counts for the downloads that may be waiting for its connections.
+
+        Peers get no bytes from a node that is busy with deltas, so they would otherwise take over its other leases.
+        """
+        report_progress(leases, size, visible_size, pause)
+        if size and (now := trio.current_time()) >= self._next_queue_report:
+            self._next_queue_report = now + QUEUE_REPORT_INTERVAL
+            for incoming in self._leased:
+                incoming.on_other_progress()
 
     async def wait_verified(self, result: FetchResult, incoming: IncomingFile) -> bool:
         """Wait until a zip that was downloaded under a lease is verified, and return whether that succeeded.

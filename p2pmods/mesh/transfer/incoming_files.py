@@ -76,10 +76,9 @@ class IncomingFile(TransferListener):
         self._report_progress()
         self._changed.unpark_all()
 
-    def _report_progress(self) -> None:
-        pause = (
-            math.inf if self._is_throttled or self._is_complete else PROGRESS_TTL if self.gate.opens_later else 0.0
-        )
+    def _report_progress(self, *, is_queued: bool = False) -> None:
+        is_limited = is_queued or self.gate.opens_later
+        pause = math.inf if self._is_throttled or self._is_complete else PROGRESS_TTL if is_limited else 0.0
         self._on_progress(self.size, self.visible_size, pause)
 
     @property
@@ -132,6 +131,11 @@ class IncomingFile(TransferListener):
         A wrong candidate would get this node banned, and would disclose parts of its base.
         """
         self.gate.comes_from(None)
+
+    def on_other_progress(self) -> None:
+        """Keep peers waiting if they have nothing to read, because this download may be queued behind another one."""
+        if not self.visible_size:
+            self._report_progress(is_queued=True)
 
     async def is_large(self) -> bool:
         """Wait until it is known whether the file is large enough to be sent in pieces. Raise FetchStopped."""

@@ -152,6 +152,15 @@ async def test_peers_wait_for_a_delta_and_never_see_a_wrong_candidate(receiver: 
     assert (reading.data, reading.end) == (b"whole zip", "complete")
 
 
+async def test_other_downloads_excuse_a_queued_download_but_not_a_stalled_stream(receiver: Spool) -> None:
+    reports: list[float] = []
+    incoming = IncomingFile(receiver, open_gate(), lambda _size, _shown, limited: reports.append(limited))
+    incoming.on_other_progress()
+    incoming.write(b"PK")
+    incoming.on_other_progress()
+    assert reports == [PROGRESS_TTL, 0]
+
+
 async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:
     """An example is a directory or version control, used after a proxy on the internet failed."""
     incoming = incoming_file(receiver)
