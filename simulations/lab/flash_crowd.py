@@ -39,6 +39,7 @@ LOCAL_URL: Final = f"http://127.0.0.1:{API_PORT}"
 # Above this CPU utilization a run was CPU-bound, and says nothing about the network.
 MAX_CPU_UTILIZATION: Final = 0.70
 SETTLE_DELAY: Final = 3.0  # Seconds of idle time before a storm.
+QUIET_DURATION: Final = 8.0  # Seconds without a request after which an upgrade's traffic is complete.
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +184,11 @@ class FlashCrowd:
             downloads = download_all(machines, self._project, proxies, sampler.sample)
             breakdown = sampler.finish()
             sent = upstream.tally()
+            while self._project.is_upgrade:  # Count the checksum data that a node gets after `go` has exited.
+                time.sleep(QUIET_DURATION)
+                before, sent = sent, upstream.tally()
+                if sent == before:
+                    break
             statuses = tuple(control(machine, "status") for machine in nodes)
         zips = {path: row for path, row in sent.items() if path.endswith(".zip")}
         sizes = {path: (self._project.modules / path.lstrip("/")).stat().st_size for path in zips}
