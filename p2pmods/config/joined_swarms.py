@@ -395,8 +395,3 @@ def read_memberships(config: _Settings) -> Memberships:
 def read_joined_swarms(data: Path) -> dict[str, PrivateSwarm]:
     """Return the teams that were created or joined by command, by name. Raises UserError."""
     return dict(Memberships.read(data).joined)
-
-
-def write_joined_swarms(data: Path, swarms: Iterable[PrivateSwarm]) -> None:
-    """Replace the joined teams in DATA/swarms.json. Raises UserError."""
-    replace(Memberships.read(data), joined={swarm.name: swarm for swarm in swarms}).write(data)

@@ -26,13 +26,13 @@ from p2pmods.config.joined_swarms import (
     parse_invite,
     parse_swarm_setting,
     read_joined_swarms,
-    write_joined_swarms,
 )
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH
 from p2pmods.config.values import Address, SwarmSetting
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error
+from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -21,7 +21,7 @@ from p2pmods.cli.commands.doctor import check_goproxy, check_private_route
 from p2pmods.cli.doctor import disk_checks
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.node_checks import node_findings
-from p2pmods.config.joined_swarms import PrivateSwarm, write_joined_swarms
+from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
@@ -29,6 +29,7 @@ from p2pmods.gomod.patterns import Patterns
 from p2pmods.system.files import network_file_system_type
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
+from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -16,11 +16,12 @@ from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.go.goprivate import add_to_go, route_private
 from p2pmods.cli.go.goproxy import read_env_file
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, write_joined_swarms
+from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import command_line, quoted
 from tests.cli.runner import is_one_error, p2pmods_in_process
+from tests.config.teams import write_joined_swarms
 from tests.scripts import script
 
 if TYPE_CHECKING:
