@@ -170,6 +170,7 @@ class ProxyClient:
         self._clock = clock
         self._hosts: dict[str, UpstreamHost] = {}
         self._bases: dict[str, str] = {}  # the most recently used proxy URL for each `host:port`
+        self._network_changed_at = -math.inf
         self._active_bodies = 0  # response bodies being received
         self._log_wait_at: dict[UpstreamRequest, float] = {}  # when to log each request that is waiting for data
 
@@ -345,6 +346,7 @@ class ProxyClient:
 
     def network_changed(self) -> None:
         """Reset the circuit breakers and idle connections, after this machine has slept or changed its addresses."""
+        self._network_changed_at = trio.current_time()
         self.reachability.network_changed()
         self._pool.network_changed()
 
@@ -374,8 +376,9 @@ class ProxyClient:
     def _record_result(self, request: UpstreamRequest, error: UpstreamFailed | None, started: float) -> None:
         authority, now = request.url.authority, trio.current_time()
         if isinstance(error, Unreachable):
-            # A peer could choose a request that times out, in order to make this host look unreachable.
-            if request.anonymous:
+            # A peer could choose a request that times out, in order to make this host look unreachable. A request
+            # from before a network change says nothing about the new network.
+            if request.anonymous or started < self._network_changed_at:
                 request.host.failed(error)
                 return
             if isinstance(error, CaptivePortal):
