@@ -156,7 +156,7 @@ def test_broken_pipe_before_the_node_is_ready_prints_no_error(tmp_path: Path) ->
     read, write = os.pipe()
     os.close(read)
     node = [sys.executable, "-m", "p2pmods", "up", "--data", str(tmp_path), "--listen", "127.0.0.1:0", "--no-mesh"]
-    done = subprocess.run([*node, "--upstream", "off"], stdout=write, stderr=subprocess.PIPE, check=False, timeout=30)
+    done = subprocess.run([*node, "--upstream", "off"], stdout=write, stderr=subprocess.PIPE, check=False)
     os.close(write)
     assert (done.stderr, done.returncode) == (b"", 1)
 

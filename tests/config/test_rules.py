@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def load(data: Path, text: str, **environ: str) -> Config:
-    (data / "config.toml").write_text(text)
+    (data / "config.toml").write_text(text, encoding="utf-8")
     return load_config({"data": str(data)}, environ, lambda: None)
 
 

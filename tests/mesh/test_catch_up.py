@@ -82,7 +82,12 @@ async def test_member_catches_up_after_several_rotations_and_a_restart(world: Wo
     assert await get_zip(bob, world) == 200
     eve = await start(cluster, "eve")
     await wait_refused(eve)
-    assert (await members(eve), await get_zip(eve, world)) == (0, 503)
+
+    async def is_alone() -> bool:  # Bob's mesh with the old secret may still have been running when Eve started.
+        return await members(eve) == 0
+
+    await wait_until(is_alone, interval=0.05)
+    assert await get_zip(eve, world) == 503
 
 
 async def test_late_member_drops_the_revoked_machine_under_any_key(world: World, cluster: Cluster) -> None:

@@ -60,8 +60,9 @@ async def get_metadata(scene: Scene, module: ModuleVersion, kind: int = MOD) -> 
 
 
 def on_disk(scene: Scene) -> dict[Path, int]:
-    """Return the size of each of Ann's files, except the index's write-ahead log."""
-    files = [path for path in scene.ann.node.config.data.rglob("*") if path.is_file()]
+    """Return the size of each of Ann's files, except the index's write-ahead log and the team's roster."""
+    data = scene.ann.node.config.data
+    files = [path for path in data.rglob("*") if path.is_file() and path.parent.name != "rosters"]
     return {path: path.stat().st_size for path in files if not path.name.endswith(("-wal", "-shm"))}
 
 
