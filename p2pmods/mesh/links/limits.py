@@ -13,7 +13,9 @@ class LinkLimits:
     max_links_per_address: int = 64  # inbound links from one IPv4 address or IPv6 /64
     max_half_open: int = 64  # inbound links that are not authenticated yet; a new one replaces the oldest
     max_half_open_per_address: int = 16
-    max_handlers: int = 128  # concurrent request and notice handlers for one peer
+    # Concurrent request and notice handlers for one peer. A handler ends shortly after its response is sent, so this
+    # must exceed the protocol's 128 requests in flight, or a peer that obeys that limit could be refused.
+    max_handlers: int = 256
     handshake_timeout: float = 5.0  # from connecting until the peer's preface arrives
     dial_timeout: float = 8.0  # from trying the first address until a link is open
     # Two links opened within this time count as simultaneous dials. Otherwise, the newer link replaces the older.
