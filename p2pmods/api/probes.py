@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import trio
 
-from p2pmods.api.endpoints.endpoint import NO_STORE
+from p2pmods.api.module_proxy_responses import NO_STORE
 from p2pmods.httpd.browser_guard import is_ip_literal, is_read
 from p2pmods.httpd.message import Response, text
 

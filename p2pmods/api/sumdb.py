@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, failure_response
+from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, failure_response
 from p2pmods.errors import (
     InvalidPath,
     InvalidVersion,
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 _SUPPORTED: Final = "supported"
 _CACHE_ONE_WEEK = ("Cache-Control", "public, max-age=604800")
-_NO_STORE = ("Cache-Control", "no-store")
 
 
 class SumdbApi:
@@ -94,9 +93,9 @@ class SumdbApi:
         kind, _, rest = endpoint.partition("/")
         if endpoint == _SUPPORTED:
             await sumdb.supported()
-            return Response(200, [("Content-Type", "text/plain; charset=utf-8"), _NO_STORE], b"")
+            return Response(200, [("Content-Type", "text/plain; charset=utf-8"), NO_STORE], b"")
         if kind == "latest" and not rest:
-            return _text_response(await sumdb.latest(), _NO_STORE)
+            return _text_response(await sumdb.latest(), NO_STORE)
         if kind == "lookup":
             module = parse_lookup_name(rest)
             if not access.is_remote:
@@ -104,7 +103,7 @@ class SumdbApi:
             if not self._is_public(module.path):
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
-            return _text_response(await sumdb.lookup(module), _NO_STORE)
+            return _text_response(await sumdb.lookup(module), NO_STORE)
         if kind == "tile":
             tile = await sumdb.tile(rest)
             return Response(200, [("Content-Type", "application/octet-stream"), _CACHE_ONE_WEEK], tile)

@@ -20,7 +20,7 @@ import trio
 from p2pmods.bucket.client import BUCKET, NoPermission, TooLarge
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.request_context import is_command_offline
-from p2pmods.errors import NotFound, SourceError, Unavailable, printable
+from p2pmods.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.util.bounded_dict import BoundedDict
@@ -97,6 +97,21 @@ class BucketReader:
         """Log that an object has failed verification, and ask the writer, if any, to replace it."""
         self._rejection_log.failed(reason, bucket=self._bucket.url, key=key)
         self._bucket.on_damaged(key)
+
+    @contextmanager
+    def verifying(self, key: str) -> Iterator[Source]:
+        """Yield the source of an object that has just been read, and reject the object if the block finds it invalid.
+
+        Raises Refused. A refusal from another source, such as the cache, does not count against the object.
+        """
+        source = self.source()
+        try:
+            yield source
+        except (Refused, MalformedData) as error:
+            reason = error.reason if isinstance(error, Refused) else str(error)
+            if isinstance(error, MalformedData) or error.source == source.id:
+                self.reject(key, reason)
+            raise Refused(BUCKET, reason) from error
 
     def record_miss(self, module: ModuleVersion) -> None:
         """Record that the bucket lacks a version, so that its other files and its record cost no round trip."""

@@ -18,7 +18,6 @@ from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import (
     InvalidPath,
     InvalidVersion,
-    MalformedData,
     NotFound,
     Refused,
     SourceError,
@@ -173,8 +172,7 @@ class BucketModules:
         raise Unavailable(BUCKET, f"cannot verify the file against the checksum database: {reason}")
 
     async def _ingest(self, key: FileKey, spool: Spool) -> FetchResult:
-        source = self._reader.source()
-        try:
+        with self._reader.verifying(file_key(key)) as source:
             if key.kind is FileKind.ZIP:
                 return await self._ingester.ingest_zip(key, spool.content(), source)
             data = spool.read(0, spool.size)
@@ -182,11 +180,6 @@ class BucketModules:
             return await self._ingester.ingest_metadata(
                 key, trim_info(data) if key.kind is FileKind.INFO else data, source
             )
-        except (Refused, MalformedData) as error:
-            reason = error.reason if isinstance(error, Refused) else str(error)
-            if isinstance(error, MalformedData) or error.source == source.id:
-                self._reader.reject(file_key(key), reason)
-            raise Refused(BUCKET, reason) from error
 
     async def versions(self, path: str, *, is_last_resort: bool) -> list[str]:
         """Return the versions of a module whose zips are in the bucket, or none if it cannot be listed.

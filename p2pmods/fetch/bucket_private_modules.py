@@ -147,8 +147,7 @@ class BucketPrivateModules:
         )
 
     async def _ingest(self, key: FileKey, spool: Spool, expected: ExpectedHash | None, h1: str | None) -> FetchResult:
-        source = self._reader.source()
-        try:
+        with self._reader.verifying(file_key(key)) as source:
             if key.kind is FileKind.INFO:
                 data = spool.read(0, spool.size)
                 spool.discard()
@@ -156,8 +155,3 @@ class BucketPrivateModules:
             if expected is None:
                 return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
             return await self._ingester.ingest_signed(key, spool.content(), source, expected)
-        except (Refused, MalformedData) as error:
-            reason = error.reason if isinstance(error, Refused) else str(error)
-            if isinstance(error, MalformedData) or error.source == source.id:
-                self._reader.reject(file_key(key), reason)
-            raise Refused(BUCKET, reason) from error

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 from dataclasses import KW_ONLY, dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from p2pmods.api.module_proxy_responses import NO_STORE
 from p2pmods.errors import UserError
 from p2pmods.httpd.message import Response
 
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.httpd.message import Request
-
-NO_STORE: Final = ("Cache-Control", "no-store")
 
 
 @dataclass(frozen=True, slots=True)

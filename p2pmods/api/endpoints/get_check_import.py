@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.api.endpoints.endpoint import NO_STORE, Endpoint
+from p2pmods.api.endpoints.endpoint import Endpoint
+from p2pmods.api.module_proxy_responses import NO_STORE
 from p2pmods.api.sessions import Access
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.control.commands import MAX_MODULES, BadRequest, parse_body, parse_modules

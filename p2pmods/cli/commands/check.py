@@ -158,8 +158,10 @@ def _with_denied(verdict: BuildVerdict, denied: list[DeniedVersion]) -> BuildVer
 
 def _find_denied(data: Path, required: RequiredFiles, files: GoFiles) -> list[DeniedVersion]:
     """Return the versions whose zips the node refuses or, if it is not running, that its rules deny."""
-    if find_node(data) is not None:
-        return _locate_files(data, required, files)[2]
+    return _denied_by_rules(data, required) if find_node(data) is None else _locate_files(data, required, files)[2]
+
+
+def _denied_by_rules(data: Path, required: RequiredFiles) -> list[DeniedVersion]:
     config = load_settings({"data": str(data)}, show_notices=False)
     rules = Rules(config.deny, config.allow)
     return [
@@ -198,7 +200,7 @@ def _locate_files(
 ) -> tuple[dict[str, list[str]], dict[str, list[str]] | None, list[DeniedVersion]]:
     """Return the required files by state (`here`, `peer`, `nowhere`) in go.sum order, and the peers that have each.
 
-    The second result is None if no node is running. The third is that of `_find_denied`.
+    The second result is None if no node is running. The third lists the denied versions.
     """
     node = find_node(data)
     if node is None:
@@ -206,7 +208,7 @@ def _locate_files(
         names = [str(key) for key in required.all]
         nowhere = [name for name in names if name not in here]
         on_disk = {"here": [name for name in names if name in here], "peer": [], "nowhere": nowhere}
-        return on_disk, None, _find_denied(data, required, files)
+        return on_disk, None, _denied_by_rules(data, required)
     keys = [[key.module.path, key.module.version, key.kind.value] for key in required.all]
     states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
     holders: dict[str, list[str]] = {}
