@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Literal
 
 import pytest
@@ -12,6 +13,8 @@ import structlog
 from p2pmods.api.client_process import GoProcesses
 from p2pmods.config.tokens import Token, editing_tokens, hash_secret, new_secret
 from p2pmods.errors import UserError
+from p2pmods.fetch.prefetch import Prefetcher
+from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
@@ -282,3 +285,21 @@ async def test_a_file_that_contradicts_its_record_is_not_served_to_a_public_clie
     world.publish(text=b"package secret\n", recorded=False)
     async with world.node(**SERVER, allow_anonymous=True) as node:
         assert (await node.file(WIDGET, "zip")).status_code == 403
+
+
+async def test_a_public_token_gets_no_file_that_differs_from_its_record(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cache can have an unverified file under a public name until the node has compared it with the record."""
+    world.publish()
+    secret, get = create(world, "ci"), Prefetcher.get
+
+    async def get_other_content(*arguments: Any) -> Any:
+        return replace(await get(*arguments), h1=hash_go_mod(b"module other\n"), proven=False)
+
+    monkeypatch.setattr(Prefetcher, "get", get_other_content)
+    async with world.node(**SERVER) as node:
+        for kind in ("mod", "zip"):
+            response = await node.file(WIDGET, kind, **bearer(secret))
+            assert response.status_code == 403
+            assert "does not match the checksum database" in response.text
