@@ -5,7 +5,7 @@ progress for a moment. The first failure opens a circuit breaker. Later reads th
 background find out when the bucket works again.
 
 A *last resort* read is for a caller that has no source left. It ignores the breaker and waits for a slow bucket. It
-fails at once only if an earlier one has waited in vain, so an unreachable bucket delays an offline build only once.
+fails at once only if an earlier one has timed out, so an unreachable bucket delays an offline build only once.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class BucketReader:
         self._bucket = bucket
         self._limits = bucket.limits
         self._nursery = nursery
-        self._is_unreachable = False  # whether a last-resort read or a probe has waited in vain
+        self._is_unreachable = False  # whether a last-resort read or a probe has timed out
         self._probes = 0  # probes since the bucket was last stable
         self._recovered_at = -math.inf
         self._misses: BoundedDict[ModuleVersion, float] = BoundedDict(MAX_MISSES)

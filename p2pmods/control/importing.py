@@ -4,8 +4,8 @@ The directory is laid out like a module proxy, and its copy of the checksum data
 version is accepted if its manifest was signed by nodes in the `signers` setting. Any other file is stored as
 *pinned*: it is served only to commands whose go.sum lists its hash. Pinning does not protect a file from eviction.
 
-Private modules from another proxy's storage have no manifests, and may exist nowhere else. If the user vouches for
-the source, they are published on this node, which then signs them and never evicts them.
+Private modules from another proxy's storage have no manifests, and may exist nowhere else. With
+`--trust-private`, they are published on this node, which then signs them and never evicts them.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ImportOutcome(StrEnum):
     HELD = "held"
     # it is served only to commands whose go.sum lists its hash
     PINNED = "pinned"
-    # it is private, and the user vouched for it
+    # it is private, and the user passed --trust-private
     PUBLISHED = "published"
     REFUSED = "refused"
 

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 # A plan needs several times the size of both directories in memory. This allows about 60,000 files.
 _ZIP_LIMITS: Final = ZipLimits(max_directory_size=8 << 20)
-_READ_BUFFER_SIZE: Final = 128 << 10  # bytes of the base per read, so that small files need no system call each
+_READ_BUFFER_SIZE: Final = 128 << 10  # bytes of the base per read, so that one system call covers many small files
 
 log = structlog.get_logger()
 

@@ -291,7 +291,7 @@ class Fetcher:
             return pending  # it arrived during this request's store lookup
         tried: list[SourceError] = []
         search = Search(self._sources, key, h1)
-        for attempt in local_sources(search):  # None has a head start, so this needs no race.
+        for attempt in local_sources(search):  # They never run in parallel, so this needs no race.
             try:
                 with suppress(NoResult):
                     return await attempt.call()

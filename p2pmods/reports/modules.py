@@ -187,7 +187,7 @@ class ImportPlanReport(TypedDict):
 
     files: list[str]  # the names of the files that the node lacks
     private: list[str]  # those among them that only a signed manifest can verify
-    names: list[str]  # the paths of the checksum database's files that the node looked for in vain
+    names: list[str]  # the paths of the checksum database's files that the node needs but did not find
 
 
 class ProveReport(TypedDict):

@@ -185,7 +185,7 @@ class TlsStream:
 
 
 def _new_buffer() -> memoryview:
-    """Return READ_SIZE bytes that use memory only once written. Most connections carry only small files."""
+    """Return a lazily allocated buffer of READ_SIZE bytes, because most connections carry only small files."""
     return memoryview(mmap.mmap(-1, READ_SIZE))
 
 
