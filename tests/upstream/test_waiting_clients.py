@@ -17,7 +17,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable, UpstreamUnavailable
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.upstream.net.circuit_breaker import HostReachability
-from p2pmods.upstream.net.streams import ConnectionLost
+from p2pmods.upstream.net.streams import BATCH_TIMEOUT, ConnectionLost
 from p2pmods.upstream.proxy.client import SLOW_REQUEST_LOG_DELAY, ProxyClient
 from p2pmods.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.upstream.sink import BytesSink
@@ -114,10 +114,18 @@ class Stalling(Slow):
 
     async def __call__(self, exchange: faults.Exchange) -> None:
         await exchange.send_head(exchange.response)
+        await trio.testing.wait_all_tasks_blocked()  # The client reads the head alone, and then waits for a batch.
         await exchange.stream.send_all(exchange.response.body[:10])
         self.requested.set()
         await self.release.wait()
         await exchange.stream.send_all(exchange.response.body[10:])
+
+    async def wait_until_stalled(self, client: ProxyClient, clock: MockClock) -> None:
+        """Wait until the client has the start of the body. A batched read returns it only after a timeout."""
+        await self.requested.wait()
+        while not client.statistics()[0].received:
+            clock.jump(BATCH_TIMEOUT)
+            await trio.testing.wait_all_tasks_blocked(0.001)
 
 
 async def test_stalled_body_does_not_time_out_while_a_client_waits(
@@ -133,8 +141,7 @@ async def test_stalled_body_does_not_time_out_while_a_client_waits(
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fetch)
-            await stalling.requested.wait()
-            await trio.testing.wait_all_tasks_blocked()
+            await stalling.wait_until_stalled(default_client, mock_clock)
             for _ in range(2):
                 mock_clock.jump(29.9)
                 default_client.log_long_waits()
@@ -166,8 +173,7 @@ async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
-        await stalling.requested.wait()
-        await trio.testing.wait_all_tasks_blocked()
+        await stalling.wait_until_stalled(default_client, mock_clock)
         mock_clock.jump(61)
         if not has_ranges:
             mock_clock.jump(HOUR)
@@ -191,8 +197,7 @@ async def test_stalled_body_times_out_without_a_waiting_client(
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
-        await stalling.requested.wait()
-        await trio.testing.wait_all_tasks_blocked()
+        await stalling.wait_until_stalled(default_client, mock_clock)
         mock_clock.jump(16)
 
 

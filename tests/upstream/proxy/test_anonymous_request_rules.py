@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import socket
 import ssl
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -22,6 +24,7 @@ from p2pmods.upstream.proxy.goauth import parse_netrc
 from p2pmods.upstream.proxy.pool import ConnectionPool
 from p2pmods.upstream.proxy.url import parse_request_url
 from p2pmods.upstream.sink import BytesSink
+from tests.polling import wait_until
 from tests.upstream.world import MOD, QUICK, accept_any, upstream
 
 if TYPE_CHECKING:
@@ -300,22 +303,23 @@ async def test_peer_request_is_never_the_trial_after_an_outage(
     assert fake.log == []
 
 
-async def test_peer_requests_leave_slots_for_the_user(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_peer_requests_leave_slots_for_the_user(fake: FakeUpstream) -> None:
+    limits = replace(QUICK, response_timeout=math.inf, metadata_total_timeout=math.inf)  # No slot frees itself.
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
     upstreams = upstream(fake.url, client)
     fake.fault("/others/", faults.hang())
 
     async def ask(number: int) -> None:
-        with pytest.raises(Unavailable):
-            await upstreams.fetch_sumdb("x", f"others/{number}", url=fake.url, anonymous=True)
+        await upstreams.fetch_sumdb("x", f"others/{number}", url=fake.url, anonymous=True)
+
+    def peer_requests() -> int:
+        return sum("/others/" in path for path in fake.requests)
 
     async with trio.open_nursery() as nursery:
-        for number in range(QUICK.max_concurrent_requests * 2):
+        for number in range(limits.max_concurrent_requests * 2):
             nursery.start_soon(ask, number)
-        await trio.testing.wait_all_tasks_blocked(0.02)
-        assert (
-            sum("/others/" in path for path in fake.requests)
-            == QUICK.max_requests_for_peers
-            < QUICK.max_concurrent_requests
-        )
-        with trio.fail_after(0.2):
-            await upstreams.fetch_file(MOD, BytesSink(), accept_any)
+        await wait_until(lambda: peer_requests() >= limits.max_requests_for_peers)
+        await upstreams.fetch_file(MOD, BytesSink(), accept_any)
+        assert peer_requests() == limits.max_requests_for_peers < limits.max_concurrent_requests
+        nursery.cancel_scope.cancel()
+    client.close()
