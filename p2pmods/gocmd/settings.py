@@ -48,7 +48,9 @@ class GoSettings:
         self._last_values: dict[Path, dict[str, str]] = {}
         self._fingerprints = self._stat_files()
         self._checked_at = self._changed_at = monotonic()
-        self._is_stable = False
+        # Files that have not changed lately need no grace period, in which every query would read them again.
+        last_change = max((max(stamp[-2:]) for stamp in self._fingerprints if stamp), default=0) / 1e9
+        self._is_stable = time.time() - last_change > CHANGE_GRACE_DURATION
         self._current: tuple[Mapping[str, str], ...] = (self._load_values(),)
 
     def current(self) -> tuple[Mapping[str, str], ...]:

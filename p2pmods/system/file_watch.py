@@ -17,7 +17,8 @@ CHECK_INTERVAL: Final = 1.0  # seconds
 def change_stamp(file: Path) -> tuple[int, ...] | None:
     """Return a value that changes whenever the file does, or None if the file is missing or inaccessible.
 
-    Symbolic links are followed, so it also changes when Kubernetes swaps the link behind a mounted Secret.
+    Its last two items are the file's mtime and ctime in nanoseconds. Symbolic links are followed, so it also changes
+    when Kubernetes swaps the link behind a mounted Secret.
     """
     try:
         status = os.stat(file)  # noqa: PTH116  # A hot path, and Path.stat is slower.

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -70,6 +71,20 @@ TEXT = "# GOPRIVATE=no.example\nGOPRIVATE=old.example\nnonsense\n=x\n gopath=x\n
 )
 def test_env_file_is_parsed_in_any_encoding_and_line_ending(data):
     assert parse_env_file(data) == {"GOPRIVATE": "a.example", "GOFLAGS": "-a=b"}
+
+
+@pytest.mark.parametrize(("age", "is_read_again"), [(0, True), (2 * CHANGE_GRACE_DURATION, False)])
+def test_unchanged_file_is_read_again_only_if_it_is_new(tmp_path, monkeypatch, age, is_read_again):
+    (file := tmp_path / "env").write_text("GOPRIVATE=a.example")
+    now = file.stat().st_mtime + age
+    monkeypatch.setattr(gosettings, "time", SimpleNamespace(time=lambda: now))
+    settings = GoSettings({"GOENV": str(file), "GOROOT": str(tmp_path)}, monotonic=Clock())
+    reads = []
+    monkeypatch.setattr(gosettings, "parse_env_file", lambda data: reads.append(data) or parse_env_file(data))
+    assert values(settings) == ["a.example"]
+    assert bool(reads) == is_read_again
+    file.write_text("GOPRIVATE=other.example")
+    assert values(settings) == ["other.example", "a.example"]
 
 
 def test_environment_overrides_the_file_unless_empty(tmp_path):
