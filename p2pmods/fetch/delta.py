@@ -34,7 +34,7 @@ from p2pmods.trust.evidence import Delta
 from p2pmods.upstream.proxy.ranges import RangesFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from p2pmods.fetch.limits import DeltaLimits
@@ -62,6 +62,7 @@ class Deltas:
     prover: Prover
     ingester: Ingester
     limits: DeltaLimits
+    peer_downloads: Callable[[], int]  # Returns how many zips peers are known to be downloading from the upstream.
     # The zips that are planned or copied at a time. That is mostly Python code, so more would only take more memory.
     workers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(2))
 
@@ -130,8 +131,8 @@ class DeltaDownload:
                 # The open file stays readable if it is evicted.
                 descriptor, status = fs.open_regular(self.base_file)
                 base = stack.enter_context(os.fdopen(descriptor, "rb", _READ_BUFFER_SIZE))
-                is_worthwhile = partial(self._is_worthwhile, remote.host, status.st_size)
-                if not is_worthwhile():
+                host, is_worthwhile = remote.host, partial(self._is_worthwhile, remote.host, status.st_size)
+                if not is_worthwhile(parallel=host.link.connections):  # Other downloads may be about to start.
                     return False
 
                 def read_base(offset: int, length: int) -> bytes:
@@ -142,7 +143,8 @@ class DeltaDownload:
                 if not self._known_hashes():
                     self.deltas.prover.start(self.key.module)  # even during a burst, which defers other lookups
                 self._report_progress()
-                await remote.read_tail(self._guess_tail_size(directory), self._write_at, is_worthwhile)
+                tail_size = self._guess_tail_size(directory)
+                await remote.read_tail(tail_size, self._write_at, lambda: is_worthwhile(parallel=host.zip_downloads))
             except (OSError, ZipRefused, RangesFailed) as error:
                 self._log_failure(error)
             else:
@@ -164,7 +166,8 @@ class DeltaDownload:
         """Complete the candidate whose tail is in the spool, and set `checked` if it has the expected hash."""
         deltas, host = self.deltas, remote.host
         plan = await self._plan(remote, base)
-        gain = self._gain(host, remote.size, remote.size - sum(map(len, plan.ranges)), requests=len(plan.ranges))
+        saved = remote.size - sum(map(len, plan.ranges))
+        gain = self._gain(host, remote.size, saved, requests=len(plan.ranges), parallel=host.zip_downloads)
         gain -= max(plan.unpacked - remote.size, 0) / deltas.limits.inflate_rate
         if gain <= 0 and plan.ranges:
             return
@@ -192,8 +195,9 @@ class DeltaDownload:
 
     async def _plan(self, remote: RemoteZip, base: Directory) -> DeltaPlan:
         """Plan the delta. If the tail was too short for the central directory, download the rest of that first."""
-        link, limits, missing = remote.host.link, self.deltas.limits, remote.size - remote.received
-        min_gap = link.rate * (link.round_trip / link.connections + limits.request_cost)
+        limits, missing = self.deltas.limits, remote.size - remote.received
+        rate, round_trip = self._link(remote.host, remote.host.link.connections)
+        min_gap = rate * (round_trip + limits.request_cost)
 
         def read_tail(offset: int, length: int) -> bytes:
             if offset < missing:
@@ -211,21 +215,27 @@ class DeltaDownload:
                 await remote.read([range(before.offset, missing)], self._write_at)
                 missing = before.offset
 
-    def _is_worthwhile(self, host: UpstreamHost, size: int) -> bool:
+    def _is_worthwhile(self, host: UpstreamHost, size: int, *, parallel: int) -> bool:
         """Return whether a delta from a base of `size` bytes is likely to pay, before its directory is known."""
-        limits = self.deltas.limits
-        gain = self._gain(host, size, size * limits.expected_reuse, requests=host.link.connections + 1)
+        saved = size * self.deltas.limits.expected_reuse
+        gain = self._gain(host, size, saved, requests=host.link.connections + 1, parallel=parallel)
         return gain > 0 and trio.current_time() >= host.no_ranges_until
 
-    def _gain(self, host: UpstreamHost, size: int, saved: float, *, requests: int) -> float:
-        """Return the seconds gained by not downloading `saved` of a zip's `size` bytes, with parallel `requests`.
+    def _gain(self, host: UpstreamHost, size: int, saved: float, *, requests: int, parallel: int) -> float:
+        """Return the seconds gained by not downloading `saved` of a zip's `size` bytes, with this many `requests`."""
+        limits = self.deltas.limits
+        rate, round_trip = self._link(host, parallel)
+        round_trips = max(requests - 1, 0) // host.link.connections  # more than a plain download needs
+        return saved / rate - round_trips * round_trip - requests * limits.request_cost - size / limits.copy_rate
+
+    def _link(self, host: UpstreamHost, parallel: int) -> tuple[float, float]:
+        """Return the bandwidth, and the seconds that a round trip costs while this node has `parallel` downloads.
 
         While one download waits for a response, the others use its share of the bandwidth, so they share the cost.
+        That includes the downloads of peers, which usually have the same uplink.
         """
-        limits, link = self.deltas.limits, host.link
-        round_trips = max(requests - 1, 0) // link.connections  # more than a plain download needs
-        waiting = round_trips * link.round_trip / host.zip_downloads + requests * limits.request_cost
-        return saved / link.rate - waiting - size / limits.copy_rate
+        own, others = host.zip_downloads, self.deltas.peer_downloads()
+        return host.link.rate(own / (own + others)), host.link.round_trip / (parallel + others)
 
     def _guess_tail_size(self, base: Directory) -> int:
         """Return enough bytes for a directory with a few more files. Every name in it starts with the version."""

@@ -81,15 +81,21 @@ def build_fetch(
         private_bucket = BucketPrivateModules(
             bucket, ingest.ingester, ingest.manifests, core.signers, is_private=is_private, limits=limits.search
         )
-    deltas = None
+    peers, deltas = _build_peers(context, core, upstream, sumdb, ingest), None
     if config.delta_downloads:
         caches = [store.modules, *([] if ingest.module_cache is None else [ingest.module_cache.download])]
-        deltas = Deltas(caches=caches, prover=ingest.prover, ingester=ingest.ingester, limits=limits.delta)
+        deltas = Deltas(
+            caches=caches,
+            prover=ingest.prover,
+            ingester=ingest.ingester,
+            limits=limits.delta,
+            peer_downloads=lambda: 0 if peers is None else peers.fetcher.awaited_downloads,
+        )
     sources = Sources(
         store=store,
         module_cache=ingest.module_cache,
         upstream=upstream.client,
-        peers=_build_peers(context, core, upstream, sumdb, ingest),
+        peers=peers,
         bucket=bucket_modules,
         private_bucket=private_bucket,
         deltas=deltas,

@@ -20,6 +20,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, make_module_zip
 from p2pmods.testing.upstream import FIRST_BYTE, FakeUpstream
 from p2pmods.upstream.limits import UpstreamLimits
+from tests.polling import wait_until
 from tests.world import WIDGET, open_cluster, wait_met, zip_h1
 
 if TYPE_CHECKING:
@@ -388,3 +389,34 @@ async def test_peers_get_the_finished_zip_from_the_lease_holder(upgrade: Upgrade
             await has_started.wait()
             assert await upgrade.download(peer) < 0.1
     assert upgrade.plain_downloads == is_damaged
+
+
+@pytest.mark.limits(delta=DeltaLimits(request_cost=0.02))  # Too much for a delta at the default bandwidth.
+@pytest.mark.parametrize("is_uplink_shared", [False, True])
+async def test_a_delta_pays_sooner_while_peers_use_the_uplink(upgrade: Upgrade, is_uplink_shared: bool) -> None:
+    upgrade.publish()
+    others = [ModuleVersion(f"example.com/other{number}", "v1.0.0") for number in range(4)]
+    for module in others:
+        upgrade.world.publish(module)
+    started, release = set(), trio.Event()
+
+    async def hold(exchange: Exchange) -> None:
+        started.add(exchange.request.path)
+        await release.wait()
+        await faults.send(exchange)
+
+    upgrade.world.upstream.fault(f"{others[0].version}.zip", hold)
+    async with open_cluster(upgrade.world) as cluster, trio.open_nursery() as nursery:
+        peer = await cluster.start("peer")
+        node = await cluster.start("node", peer, **upgrade.settings)
+        await wait_met(node, peer)
+        for module in others:
+            nursery.start_soon(peer.file, module, "zip")
+        await wait_until(lambda: len(started) == len(others))
+        if is_uplink_shared:
+            for module in others:
+                nursery.start_soon(node.file, module, "zip")
+            await wait_until(lambda: node.node.fetcher._peers.fetcher.awaited_downloads == len(others))
+        await upgrade.download(node)
+        release.set()
+    assert upgrade.plain_downloads == (not is_uplink_shared)

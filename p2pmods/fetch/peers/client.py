@@ -168,6 +168,7 @@ class PeerFetcher:
         self._stream_prover = stream_prover
         self._leased: set[IncomingFile] = set()  # The downloads from the upstream that peers may be waiting for.
         self._next_queue_report = -math.inf
+        self.awaited_downloads = 0  # The number of peers' downloads from the upstream that this node is waiting for.
 
     def meshes(self) -> list[Mesh]:
         """Return all meshes with the public one last, so that teammates are asked before public peers."""
@@ -359,6 +360,8 @@ class PeerFetcher:
             claim.received(count)
             on_progress()
 
+        is_from_fetcher = not isinstance(source, FetchFrom)
+        self.awaited_downloads += is_from_fetcher
         try:
             with self._stream_prover.gate_for_peers(mesh, key, record) as buffer.gate:
                 if isinstance(source, FetchFrom):
@@ -377,6 +380,7 @@ class PeerFetcher:
         except StoreError as error:
             raise PeerError("", f"cannot store the download: {error}") from error
         finally:
+            self.awaited_downloads -= is_from_fetcher
             record.on_transfer_started()
 
     async def _ingest_zip(self, mesh: Mesh, key: FileKey, buffer: PieceBuffer, providers: list[str]) -> FetchResult:

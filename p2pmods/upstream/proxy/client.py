@@ -345,10 +345,12 @@ class ProxyClient:
         return tuple(host.statistics() for host in self._hosts.values())
 
     def network_changed(self) -> None:
-        """Reset the circuit breakers and idle connections, after this machine has slept or changed its addresses."""
+        """Reset the circuit breakers, idle connections and link estimates, after a sleep or a change of address."""
         self._network_changed_at = trio.current_time()
         self.reachability.network_changed()
         self._pool.network_changed()
+        for host in self._hosts.values():
+            host.link.reset()
 
     def close(self) -> None:
         """Close all idle connections."""
@@ -556,11 +558,12 @@ class ProxyClient:
         sent_at = trio.current_time()
         with self._deadline(request, self.limits.response_timeout):
             connection, request.head = await self._pool.send_request(acquired, url, data, watchdog, request.host)
-        request.host.link.record_response(trio.current_time() - sent_at, is_busy=self._active_bodies > 0)
+        now = trio.current_time()
+        request.host.link.record_response(now - sent_at, now=now)
         request.is_logged = False
         request.host.record_date(request.head.headers, at=self._clock())
         if request.head.status not in THROTTLING_STATUSES:
-            request.host.concurrency.record_accepted(now=trio.current_time())
+            request.host.concurrency.record_accepted(now=now)
         return connection, request.head
 
     async def _receive_body(

@@ -12,7 +12,7 @@ DEFAULT_ROUND_TRIP: Final = 0.05  # seconds
 # A sample of the rate ends after this many seconds or bytes.
 SAMPLE_DURATION: Final = 0.25
 SAMPLE_SIZE: Final = 2 << 20
-ROUND_TRIP_GROWTH: Final = 1.25  # the most by which one response raises the estimate
+ROUND_TRIP_WINDOW: Final = 30.0  # seconds; the round trip is the fastest response of the last two such windows
 
 
 class LinkEstimate:
@@ -23,24 +23,33 @@ class LinkEstimate:
 
     def __init__(self, connections: int) -> None:
         self.connections = connections
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all measurements."""
         self._rate: float | None = None
-        self._round_trip: float | None = None
-        self._counted_until = -math.inf
+        self._fastest = self._fastest_before = math.inf
+        self._window_end = self._counted_until = -math.inf
         self._bytes = 0
         self._seconds = 0.0
 
-    @property
-    def rate(self) -> float:
-        return DEFAULT_RATE if self._rate is None else self._rate
+    def rate(self, share: float = 1.0) -> float:
+        """Return the rate if this machine makes `share` of the uplink's downloads. A measurement includes that."""
+        return DEFAULT_RATE * share if self._rate is None else self._rate
 
     @property
     def round_trip(self) -> float:
-        return DEFAULT_ROUND_TRIP if self._round_trip is None else self._round_trip
+        fastest = min(self._fastest, self._fastest_before)
+        return DEFAULT_ROUND_TRIP if fastest == math.inf else fastest
 
-    def record_response(self, seconds: float, *, is_busy: bool) -> None:
-        """Record the time to a response head. On a busy link that includes queueing, so it is only an upper bound."""
-        limit = (self._round_trip or math.inf) * (1 if is_busy else ROUND_TRIP_GROWTH)
-        self._round_trip = min(seconds, limit)
+    def record_response(self, seconds: float, *, now: float) -> None:
+        """Record the time to a response head.
+
+        That is only an upper bound of the round trip, because it includes queueing, also behind other machines.
+        """
+        if now >= self._window_end:
+            self._fastest_before, self._fastest, self._window_end = self._fastest, math.inf, now + ROUND_TRIP_WINDOW
+        self._fastest = min(self._fastest, seconds)
 
     def record_chunk(self, size: int, *, since: float, now: float) -> None:
         """Record `size` bytes of a zip whose previous chunk arrived at `since`. Overlapping waits count once."""
