@@ -595,6 +595,8 @@ class ProxyClient:
 
     async def _read(self, request: UpstreamRequest, connection: UpstreamConnection) -> bytes:
         """Return the next part of the body, or b"" at its end. Raises _Stalled after the stall timeout."""
+        if connection.can_read_now:  # A small file arrives with its head, and timeouts are costly to set up.
+            return await connection.read()
         stall_timeout = (
             self.limits.stall_timeout * 2**request.stalls if request.transfer.is_cheap_to_resume else math.inf
         )

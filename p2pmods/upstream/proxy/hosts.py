@@ -7,6 +7,7 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -168,6 +169,12 @@ class AdaptiveConcurrency:
         self.slots.resize(count)
 
 
+@lru_cache(maxsize=4)  # The responses of a burst have the same date.
+def _parse_date(text: str) -> float:
+    """Return the Unix time in a Date header. Raises ValueError or OverflowError."""
+    return parsedate_to_datetime(text).timestamp()
+
+
 class UpstreamHost:
     """The request slots and counters of one host. `authority` is its `host:port`."""
 
@@ -224,7 +231,7 @@ class UpstreamHost:
         """
         age = headers.get("age", "0")
         with suppress(ValueError, OverflowError):
-            served = parsedate_to_datetime(headers.get("date", "")).timestamp()
+            served = _parse_date(headers.get("date", ""))
             self._clock_error = at - served - (int(age) if age.isascii() and age.isdigit() and len(age) < 10 else 0)
 
     def failed(self, error: SourceError) -> None:

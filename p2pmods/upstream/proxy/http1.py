@@ -159,6 +159,11 @@ class UpstreamConnection:
         """Whether the connection has never been idle in the pool."""
         return self.idle_since == -math.inf
 
+    @property
+    def can_read_now(self) -> bool:
+        """Whether `read` would return without waiting."""
+        return self._parser is not None and bool(self._parser.pieces or self._parser.is_complete)
+
     def is_quiet(self) -> bool:
         """Return whether an idle connection is still open and has received nothing."""
         return self._stream.is_quiet()
