@@ -101,13 +101,15 @@ def _flash_crowd(options: argparse.Namespace, base: Path) -> int:
 
 
 def _lan_overhead(options: argparse.Namespace, base: Path) -> int:
-    options.project, options.uplink = "mixed", lan_overhead.UPLINK_MBIT
+    options.project, options.uplink = "mixed", lan_overhead.UPLINK_MBIT / options.slower
+    options.lan /= options.slower
     with _open(options, base) as (lab, project, environ):
         environ["P2PMODS_LOG"] = "debug" if options.keep else "info"  # Debug logging costs CPU time.
 
         def crowd(name: str) -> FlashCrowd:
             print(f"lab: {name} …", file=sys.stderr, flush=True)
-            return FlashCrowd(lab, _machines(lab, base / name, environ, options.older), project, environ)
+            machines = _machines(lab, base / name, environ, options.older)
+            return FlashCrowd(lab, machines, project, environ, slower=options.slower)
 
         rounds = [(crowd(f"alone-{i}").alone(), crowd(f"mesh-{i}").mesh()) for i in range(1, options.rounds + 1)]
     print(_aligned(lan_overhead.table(rounds)))
@@ -397,7 +399,7 @@ def _parser() -> argparse.ArgumentParser:
         type=float,
         default=1.0,
         metavar="FACTOR",
-        help="slow the nodes' clocks by FACTOR in `room`, to emulate more CPU cores (default: 1)",
+        help="slow the nodes' clocks by FACTOR in `room` and `overhead`, to emulate more CPU cores (default: 1)",
     )
     add("--keep", type=Path, metavar="DIR", help="keep each machine's files and logs in DIR")
     add("--json", type=Path, metavar="FILE", help="also write all results to FILE")
