@@ -78,21 +78,19 @@ class LinkTable(Generic[L]):
         """Add a connection whose peer is not authenticated yet."""
         self._all[link] = None
 
-    def admit(self, link: L) -> L | None:
-        """Index a link whose peer has been authenticated.
-
-        Return the duplicate link that this side must close, if any.
-        """
+    def admit(self, link: L) -> None:
+        """Index a link whose peer has been authenticated. If the peer has another link, choose the one to keep."""
         existing = self.find(link.peer)
-        if existing is None or existing is link:
-            self._current[link.peer] = link
-            return None
-        survivor = self._survivor(existing, link)
-        loser = existing if survivor is link else link
-        self._current[link.peer] = survivor
-        # If one side dialed both links, only that side closes one, because the other may have seen them in a
-        # different order.
-        return loser if loser.is_dialer or survivor.is_dialer else None
+        self._current[link.peer] = link if existing is None else self._survivor(existing, link)
+
+    def duplicates(self, survivor: L) -> list[L]:
+        """Return the other links to the peer of `survivor` that this side must close.
+
+        If one side dialed both links, only that side closes one, because the other may have seen them in a different
+        order.
+        """
+        others = (link for link in self._all if link.peer == survivor.peer and link is not survivor)
+        return [link for link in others if link.is_usable and (link.is_dialer or survivor.is_dialer)]
 
     def remove(self, link: L) -> None:
         self._all.pop(link, None)

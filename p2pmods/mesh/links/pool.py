@@ -362,12 +362,14 @@ class Links:
         # During a rotation, a link to the peer's pool for a former secret must not replace the one to its old mesh.
         if link.is_dialer and _is_former(link) and self.is_linked(link.peer):
             raise PeerError(link.peer, "duplicate connection")
-        loser = self.table.admit(link)
-        if loser is not None:
-            loser.retire("duplicate connection")
+        self.table.admit(link)
 
     def opened(self, link: Link) -> None:
         self._admission.opened(link)
+        # Until the survivor's preface has arrived, the peer may have no other usable link than a duplicate.
+        if (survivor := self.table.find(link.peer)) is not None and survivor.mux.is_open:
+            for duplicate in self.table.duplicates(survivor):
+                duplicate.retire("duplicate connection")
         if not link.is_dialer:
             self._dialer.on_inbound_link(link.peer, link)
         self._on_linked(link.peer)

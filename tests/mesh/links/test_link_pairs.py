@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import pytest
@@ -10,7 +11,9 @@ from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
 from p2pmods.mesh.links.limits import LinkLimits
+from p2pmods.mesh.links.tls_sockets import SecureSocket
 from tests.mesh.world import KEYS, Echo, GetBytes, Unhandled, ask, endpoint_of, read_all, soon, world
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -111,6 +114,44 @@ async def test_simultaneous_dials_lose_no_request(tmp_path: Path) -> None:
         for node in nodes:
             await wait_links(node, 3)
             assert len(node.linked()) == 3
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+async def test_first_link_stays_until_the_peer_has_accepted_the_second(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, succeeds: bool
+) -> None:
+    """In TLS 1.3, the dialer finishes its handshake before the other side does."""
+    handshake, may_finish = SecureSocket.handshake, trio.Event()
+
+    async def late_handshake(socket: SecureSocket) -> None:
+        await handshake(socket)
+        if socket.tls.server_side:
+            await may_finish.wait()
+            if not succeeds:
+                raise ConnectionResetError
+
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        await ask(ann, bob)
+        (first,) = ann.table
+
+        async def dial() -> None:
+            with nullcontext() if succeeds else pytest.raises(PeerError):
+                await ann.dial(endpoint_of(bob), deadline=soon())
+
+        monkeypatch.setattr(SecureSocket, "handshake", late_handshake)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(dial)
+            await wait_until(lambda: ann.table.find(bob.node_id) is not first)
+            await wait_all_tasks_blocked(0.01)
+            assert bob.linked() == {ann.node_id}
+            assert await ask(bob, ann) == Echo("hello")
+            may_finish.set()
+        await wait_links(ann, 1)
+        await wait_links(bob, 1)
+        assert first.is_usable is not succeeds
+        assert await ask(ann, bob) == Echo("hello")
+        assert (ann.statistics().dialed, bob.statistics().dialed) == (2, 0)
 
 
 async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
