@@ -366,7 +366,7 @@ class Links:
 
     def opened(self, link: Link) -> None:
         self._admission.opened(link)
-        # Until the survivor's preface has arrived, the peer may have no other usable link than a duplicate.
+        # Close duplicates only after the peer has accepted the survivor, or it would briefly have no usable link.
         if (survivor := self.table.find(link.peer)) is not None and survivor.mux.is_open:
             for duplicate in self.table.duplicates(survivor):
                 duplicate.retire("duplicate connection")

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
+from p2pmods.mesh.links.admission import LinkTable
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.tls_sockets import SecureSocket
 from tests.mesh.world import KEYS, Echo, GetBytes, Unhandled, ask, endpoint_of, read_all, soon, world
@@ -152,6 +154,46 @@ async def test_first_link_stays_until_the_peer_has_accepted_the_second(
         assert first.is_usable is not succeeds
         assert await ask(ann, bob) == Echo("hello")
         assert (ann.statistics().dialed, bob.statistics().dialed) == (2, 0)
+
+
+async def test_losing_link_stays_until_the_peer_has_accepted_the_survivor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both nodes dial, and the link that must go opens first."""
+    handshake, is_held, may_finish = SecureSocket.handshake, trio.Event(), trio.Event()
+
+    async def hold_first_handshake(socket: SecureSocket) -> None:
+        await handshake(socket)
+        if socket.tls.server_side and not is_held.is_set():
+            is_held.set()
+            await may_finish.wait()
+
+    monkeypatch.setattr(SecureSocket, "handshake", hold_first_handshake)
+    limits = LinkLimits(simultaneous_dial_window=60)
+    async with world(tmp_path) as w:
+        low, high = await w.start(key=KEYS[0], limits=limits), await w.start(key=KEYS[1], limits=limits)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask, low, high)
+            await is_held.wait()
+            assert await ask(high, low) == Echo("hello")
+            assert (high.linked(), high.statistics().dialed) == ({low.node_id}, 1)
+            may_finish.set()
+        for link in high.table:
+            await link.opened.wait()
+        await wait_links(high, 1)
+        assert dial_directions(high) == [False]
+
+
+@pytest.mark.parametrize("is_dialer", [True, False])
+def test_only_the_node_that_dialed_both_links_closes_one(is_dialer: bool) -> None:
+    """If the other node saw them in a different order and closed one too, no link would be left."""
+    table = LinkTable("ann", LinkLimits())
+    older, newer = (Mock(peer="bob", is_dialer=is_dialer, is_usable=True, created_at=at) for at in (0, 1))
+    for link in (older, newer):
+        table.add(link)
+        table.admit(link)
+    assert table.find("bob") is newer
+    assert table.duplicates(newer) == ([older] if is_dialer else [])
 
 
 async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
