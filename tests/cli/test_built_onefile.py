@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 import shutil
 import subprocess
@@ -19,7 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 pytestmark = pytest.mark.onefile
-BUILT = Path(__file__).parents[2] / "dist" / "p2pmods"
+ROOT = Path(__file__).parents[2]
+BUILT = ROOT / "dist" / "p2pmods"
 MAX_STARTUP_CPU_TIME = 1.5  # Seconds of CPU time. Wall time would depend on the machine's other load.
 
 
@@ -68,6 +70,14 @@ def test_binary_includes_the_dashboard_files(run: Callable[..., str]) -> None:
     url = "os.environ['GOPROXY'].rpartition('/')[0] + '/-/page.js'"
     code = f"import os, urllib.request; print(urllib.request.urlopen({url}).status)"
     assert run("run", "--no-mesh", "--offline", "--", sys.executable, "-c", code) == "200\n"
+
+
+def test_binary_unpacks_no_source_files_or_bytecode_of_the_package(run: Callable[..., str], tmp_path: Path) -> None:
+    """The modules are in the binary's archive, and every unpacked file slows down each start."""
+    listing = run("run", "--no-mesh", "--offline", "--", shutil.which("find"), str(tmp_path / "tmp"), "-type", "f")
+    unpacked = set(re.findall(r"/_MEI[^/]*/(p2pmods/.*)", listing))
+    dashboard = {str(file.relative_to(ROOT)) for file in ROOT.glob("p2pmods/api/static/*")}
+    assert unpacked == dashboard | {"p2pmods/VERSION"}
 
 
 def test_files_left_by_a_killed_process_are_removed(run: Callable[..., str], tmp_path: Path) -> None:
