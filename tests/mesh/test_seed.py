@@ -17,6 +17,8 @@ from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.transfer.piece_client import PieceClient
+from p2pmods.mesh.transfer.piece_server import PieceServer
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import Holding, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import homes
@@ -107,6 +109,36 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, cluster: Clu
     why = await seed.why(WIDGET)
     assert {file["source"]["id"] for file in why["files"]} == {ann.node_id}
     assert FileKey(WIDGET, FileKind.ZIP) in seed.node.mesh.store_advertiser.offered()  # type: ignore[union-attr]
+
+
+async def test_build_gets_a_large_zip_that_the_seed_is_still_copying(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.publish(WIDGET, noise(3 << 20))
+    seed = await cluster.start("seed", seed=True, upstream="off")
+    ann = await cluster.start("ann", seed)
+    await wait_met(seed, ann)
+    downloads, both_started, download, send = [], trio.Event(), PieceClient.download, PieceServer._send
+
+    async def counted_download(*arguments: Any) -> list[str]:
+        downloads.append(arguments)
+        if len(downloads) == 2:
+            both_started.set()
+        return await download(*arguments)
+
+    async def delayed_send(*arguments: Any) -> None:
+        await both_started.wait()
+        await send(*arguments)
+
+    monkeypatch.setattr(PieceClient, "download", counted_download)
+    monkeypatch.setattr(PieceServer, "_send", delayed_send)
+    await fetch(ann, WIDGET)
+    await wait_until(lambda: downloads)
+    response = await seed.file(WIDGET, "zip")
+    assert (response.status_code, response.headers.get("P2pmods-Source")) == (200, "peer"), response.text[:500]
+    assert response.content == world.zips[WIDGET]
+    await wait_copied(seed, WIDGET)
+    assert len(downloads) == 2
 
 
 @pytest.mark.limits(

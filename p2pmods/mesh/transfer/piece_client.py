@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import structlog
@@ -12,8 +13,10 @@ from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.uploadable_zips import PieceSource, PieceSources
+from p2pmods.protocol.transfer.bitfield import iter_pieces
 from p2pmods.protocol.transfer.download import PieceDownloadSession
 from p2pmods.protocol.transfer.messages import (
+    BATCH_SIZE,
     BUSY,
     PIECE_SIZE,
     Announcement,
@@ -150,6 +153,7 @@ class PieceClient:
         self.by_peer = ByteCounts()
         self.entropy = entropy
         self.ban = ban
+        self._running: dict[tuple[ZipName, bytes | None], _PieceTransfer] = {}  # by object and required signer
 
     async def download(
         self,
@@ -167,8 +171,18 @@ class PieceClient:
 
         Return the ID of the node that is responsible for the list, followed by the senders, with the largest
         contributor last. After a PeerError or StoreError, `buffer` keeps its pieces for another attempt.
+
+        Concurrent calls for one object share a transfer, because a peer accepts only one subscription per node. For
+        example, a build may need a zip that a seed is already copying.
         """
-        return await _PieceTransfer(self, name, buffer, received, signer).download(sources)
+        while (running := self._running.get((name, signer))) is not None:
+            if (nodes := await running.join(sources, buffer, received)) is not None:
+                return nodes
+        transfer = self._running[name, signer] = _PieceTransfer(self, name, buffer, received, signer)
+        try:
+            return await transfer.download(sources)
+        finally:
+            del self._running[name, signer]
 
 
 class _PieceTransfer:
@@ -197,6 +211,10 @@ class _PieceTransfer:
         self._changed = trio.lowlevel.ParkingLot()
         self._failure: Exception | None = None
         self._last_peer_error: PeerError | None = None  # explains why no peer is left
+        self._joined = 0  # the number of other downloads that are copying pieces from this one's buffer
+        self._progress = trio.lowlevel.ParkingLot()  # wakes those downloads
+        self._result: list[str] | None = None
+        self._is_aborted = False
 
     async def download(self, sources: Sequence[str]) -> list[str]:
         self._client.piece_sources.add(self._source)
@@ -212,23 +230,59 @@ class _PieceTransfer:
                 tasks.cancel_scope.cancel()
             if self._failure is not None:
                 raise self._failure
-            self._finish()
+            self._result = self._finish()
+            self._progress.unpark_all()
+            while self._joined:  # The caller will move or delete the file that they are reading.
+                await self._changed.park()
         except BaseException:
+            self._is_aborted = True
+            self._progress.unpark_all()
             self._source.stop("download stopped")
             raise
-        responsible = self._machine.responsible()
-        senders = self._picker.providers() or [responsible]
-        for sender in senders[:1]:
-            self._client.by_peer.add(sender, 0, files=1)
-        return [responsible, *reversed(senders)]
+        return self._result
 
-    def _finish(self) -> None:
-        """Keep sharing the complete object, even after its file is moved."""
+    async def join(
+        self, sources: Sequence[str], buffer: PieceBuffer, received: Callable[[int], None]
+    ) -> list[str] | None:
+        """Add `sources` to this transfer, and copy its pieces to `buffer` as they arrive.
+
+        Return the same result as `download`, or None if that fails or is canceled. Raise StoreError.
+        """
+        for node in sources:
+            self._add(node)
+        copied = 0
+        self._joined += 1
+        try:
+            while not self._is_aborted:
+                if missing := self._picker.have & ~copied:
+                    for piece in islice(iter_pieces(missing), BATCH_SIZE):
+                        data = self._buffer.storage.read(piece * PIECE_SIZE, PIECE_SIZE)
+                        buffer.write_piece(piece, data, self._list.hashes[piece])
+                        received(len(data))
+                        copied |= 1 << piece
+                    await trio.lowlevel.checkpoint()
+                elif self._result is None:
+                    await self._progress.park()
+                else:
+                    buffer.finish(self._buffer.storage.size)
+                    return self._result
+            return None
+        finally:
+            self._joined -= 1
+            self._changed.unpark_all()
+
+    def _finish(self) -> list[str]:
+        """Keep sharing the complete object, even after its file is moved. Return the result of the download."""
         assert self._list.length is not None
         self._buffer.finish(self._list.length)
         self._source.is_arriving = False
         self._source.use_descriptor(self._buffer.storage.open())
         self._source.changed()
+        responsible = self._machine.responsible()
+        senders = self._picker.providers() or [responsible]
+        for sender in senders[:1]:
+            self._client.by_peer.add(sender, 0, files=1)
+        return [responsible, *reversed(senders)]
 
     async def _request_pieces(self, tasks: Tasks) -> None:
         """Follow peers and request pieces until the download completes or fails. Raise PeerError."""
@@ -318,6 +372,7 @@ class _PieceTransfer:
         for request in redundant:
             self._scopes[id(request)].cancel()
         self._source.changed()
+        self._progress.unpark_all()
         if self._picker.is_complete:  # Otherwise, there is nothing new to request until this request ends.
             self._changed.unpark_all()
 

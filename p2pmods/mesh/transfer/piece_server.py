@@ -92,6 +92,9 @@ class PieceServer:
 
     async def _serve_follower(self, call: PeerRequest, source: PieceSource, key: FileKey) -> None:
         offer = source.offer
+        if offer.has_follower(call.peer):  # The peer has probably just canceled that subscription, and will retry.
+            await call.refuse(BUSY, "already following this object")
+            return
         if not offer.follow(call.peer, call.message, self._limits.max_followers, now=trio.current_time()):
             await call.reply_stream(FollowAck())
             await _send_announcements(call, offer.referrals(call.peer))

@@ -72,6 +72,9 @@ class PieceOffer:
         """Whether EARLY_ANNOUNCE_DELAY applies."""
         return self._signing_key is None and not self.pieces.is_complete
 
+    def has_follower(self, node: str) -> bool:
+        return node in self._followers
+
     def grew(self, *, now: float) -> None:
         """Record that the piece list has grown, and that this node has all of its pieces."""
         known = len(self.pieces.hashes)

@@ -13,9 +13,10 @@ from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
+from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Providers, Wait
 from p2pmods.protocol.transfer.bitfield import first_bits, iter_pieces, pack, unpack
-from p2pmods.protocol.transfer.limits import UploadLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     MAX_PIECES,
@@ -486,3 +487,15 @@ async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: 
         with pytest.raises(PeerRefused):
             await dan.ask(scene.ann, GetPieces(name, 0, 1))
         await first.discard()
+
+
+async def test_second_follow_is_refused_as_busy_until_the_first_ends(scene: Scene) -> None:
+    """A busy refusal is retried, so a download can start right after another one was canceled."""
+    wanted = Follow(await store_large_zip(scene), 0, scene.eve.record)
+    first = await scene.eve.ask(scene.ann, wanted)
+    with pytest.raises(PeerRefused) as refused:
+        await scene.eve.ask(scene.ann, wanted)
+    assert refused.value.code == BUSY
+    await first.discard()
+    second = await retry_while_busy(scene.ann.node_id, lambda: scene.eve.ask(scene.ann, wanted), DownloadLimits())
+    assert any(isinstance(news, Have) for news in await read_until_whole(second))

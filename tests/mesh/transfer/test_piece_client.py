@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import math
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -33,6 +34,7 @@ from p2pmods.protocol.transfer.messages import (
     Pieces,
     ZipName,
     pack_announcement,
+    piece_count,
 )
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.piece_picker import ENDGAME_HEDGE_DELAY
@@ -42,6 +44,7 @@ from tests.mesh.transfer.fake_piece_server import FakePieceServer
 from tests.mesh.world import KEYS
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
     from trio.testing import MockClock
@@ -265,3 +268,112 @@ async def test_wrong_list_end_is_blamed_on_its_sender(tmp_path: Path, autojump_c
     peers.late = {node_id(malicious): 0.005}
     assert await peers.gather(tmp_path, honest, malicious) == (wrong, [])
     assert peers.blamed_first == node_id(malicious)
+
+
+class SharedDownloads:
+    """Runs several downloads of one object through one client. Each deletes its file as soon as it ends."""
+
+    def __init__(self, directory: Path, data: bytes) -> None:
+        self.peers = ScriptedPeers(data, sha256=hashlib.sha256(data).digest())
+        self.results: dict[str, tuple[bytes, list[str]]] = {}
+        self.progress: dict[str, list[float]] = {}  # the time at which each piece was reported
+        self.last_piece_arrived = trio.Event()
+        self._directory = directory
+        records: Any = SimpleNamespace(record=SimpleNamespace(raw=b"record"), learn=None)
+        self.client = PieceClient(self.peers, PieceSources(), records, Random(1), pytest.fail, DownloadLimits())
+
+    async def run(self, label: str, provider, *, after=0.0, timeout=60.0, stale=b"", signer=None) -> None:
+        if after:
+            await trio.sleep(after)
+        spool, times = Spool(lambda: TempFile(self._directory)), self.progress.setdefault(label, [])
+        spool.write(stale)
+
+        def received(_count: int) -> None:
+            times.append(trio.current_time())
+            if len(times) == piece_count(len(self.peers.honest.data)):
+                self.last_piece_arrived.set()
+
+        try:
+            with trio.move_on_after(timeout):
+                nodes = await self.client.download(
+                    self.peers.name,
+                    [node_id(provider)],
+                    PieceBuffer(spool, open_gate()),
+                    received,
+                    signer=signer,
+                )
+                self.results[label] = spool.read(0, spool.size), nodes
+        finally:
+            spool.discard()
+
+
+HUGE = Random(3).randbytes(200 * PIECE_SIZE + 5)
+ANN, BOB = PROVIDERS[:2]
+
+
+@pytest.fixture
+def shared(tmp_path: Path) -> Iterator[SharedDownloads]:
+    downloads = SharedDownloads(tmp_path, HUGE)
+    downloads.peers.announce(ANN)
+    yield downloads
+    downloads.client.piece_sources.close()
+
+
+@pytest.mark.parametrize("after", [0.001, 0.025, 0.045])
+async def test_concurrent_downloads_share_one_transfer(
+    shared: SharedDownloads, autojump_clock: MockClock, after: float
+) -> None:
+    """Each buffer starts with the remains of a longer download."""
+    async with trio.open_nursery() as nursery:
+        for label, delay in (("first", 0.0), ("second", after), ("third", after)):
+            nursery.start_soon(partial(shared.run, label, ANN, after=delay, stale=bytes(len(HUGE) + 9)))
+    assert shared.results == dict.fromkeys(("first", "second", "third"), (HUGE, [node_id(ANN)] * 2))
+    assert shared.peers.followed == [node_id(ANN)]
+    # Progress is reported as it happens. Otherwise, the second caller would give up on a long transfer.
+    assert shared.progress["second"] == [max(at, after) for at in shared.progress["first"]]
+
+
+async def test_first_download_keeps_its_file_until_a_late_one_has_copied_it(
+    shared: SharedDownloads, autojump_clock: MockClock
+) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(shared.run, "first", ANN)
+        await shared.last_piece_arrived.wait()
+        await shared.run("second", ANN)
+    assert shared.results["second"][0] == HUGE
+    assert shared.peers.followed == [node_id(ANN)]
+
+
+async def test_second_download_adds_its_providers_to_a_stalled_transfer(
+    shared: SharedDownloads, autojump_clock: MockClock
+) -> None:
+    shared.peers.news[node_id(BOB)] = b""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(shared.run, "first", BOB)
+        nursery.start_soon(partial(shared.run, "second", ANN, after=1.0, timeout=1.0))
+    assert shared.results["first"][0] == shared.results["second"][0] == HUGE
+
+
+@pytest.mark.parametrize(("canceled", "other"), [("first", "second"), ("second", "first")])
+async def test_download_continues_when_the_other_is_canceled(
+    shared: SharedDownloads, autojump_clock: MockClock, canceled: str, other: str
+) -> None:
+    timeouts = {canceled: 0.025, other: 60.0}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(shared.run, "first", ANN, timeout=timeouts["first"]))
+        nursery.start_soon(partial(shared.run, "second", ANN, after=0.001, timeout=timeouts["second"]))
+    assert shared.progress[canceled]
+    assert {label: content for label, (content, _) in shared.results.items()} == {other: HUGE}
+
+
+async def test_download_does_not_share_a_transfer_with_the_wrong_signer(
+    shared: SharedDownloads, autojump_clock: MockClock
+) -> None:
+    shared.client.ban = lambda _node: None
+    shared.peers.name = ZipName(NAME.path, NAME.version, None, TOKEN)
+    shared.peers.announce(ANN)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(shared.run, "first", ANN, signer=public_bytes(ANN)))
+        with pytest.raises(PeerError):
+            await shared.run("second", ANN, after=0.001, signer=public_bytes(BOB))
+    assert shared.progress["second"] == []
