@@ -26,11 +26,7 @@ if TYPE_CHECKING:
 
 async def wait_links(links: Links, count: int) -> None:
     """Wait until exactly `count` links are left."""
-    while len(all_links := list(links.table)) != count or links.statistics().links != count:
-        closing = [link for link in all_links if not link.is_usable]
-        if closing:
-            await closing[0].ended.wait()
-        await wait_all_tasks_blocked(0.001)
+    await wait_until(lambda: len(list(links.table)) == links.statistics().links == count)
 
 
 def dial_directions(links: Links) -> list[bool]:
