@@ -6,7 +6,9 @@ in the real checksum database.
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import ssl
 import time
 from base64 import b64encode
@@ -176,9 +178,13 @@ def fail_over(site: Site) -> None:
         with_comma = stack.enter_context(site.go(graph, f"{first_url},{second_url}", token))
         without_sum = stack.enter_context(site.go(graph, piped, token, go_sum=False))
         wait_until((without_sum.downloads / "sumdb").exists, KILL_TIMEOUT, 0.01)
+        for control in (with_comma, without_sum):  # Pause them, or they could finish before the kill.
+            os.killpg(control.child.pid, signal.SIGSTOP)
         builds = [stack.enter_context(site.go(graph, piped, token, "-x")) for _ in range(BUILDS)]
         wait_until(lambda: sum(0 < _received(b, large) < half for b in builds) >= BUILDS // 2, KILL_TIMEOUT, 0.01)
         first.child.kill()
+        for control in (with_comma, without_sum):
+            os.killpg(control.child.pid, signal.SIGCONT)
         failures = [failure for build in builds if (failure := build.failure())]
         site.expect(f"{BUILDS} builds with `a|b` during the kill of a", "".join(failures[:1]))
         restarted = sum(build.child.error_output().count(f"/{large}: 200 OK") == 2 for build in builds)
