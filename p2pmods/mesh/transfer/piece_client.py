@@ -232,7 +232,8 @@ class _PieceTransfer:
                 raise self._failure
             self._result = self._finish()
             self._progress.unpark_all()
-            while self._joined:  # The caller will move or delete the file that they are reading.
+            # Let the downloads that joined finish copying, because the caller will move or delete the buffer's file.
+            while self._joined:
                 await self._changed.park()
         except BaseException:
             self._is_aborted = True

@@ -87,7 +87,7 @@ class PieceOffer:
 
         A rejected node is only sent the `referrals`.
         """
-        if len(self._followers) >= max_followers or node in self._followers:
+        if len(self._followers) >= max_followers or self.has_follower(node):
             return False
         self._followers[node] = _Follower(request.record, request.known)
         if self.distribution is not None:
@@ -129,11 +129,11 @@ class PieceOffer:
     def has_shown(self, node: str, wanted: GetPieces, *, now: float) -> bool:
         """Return whether `node` is a follower and may be told about all of the requested pieces."""
         pieces = span(wanted.first, wanted.count)
-        return node in self._followers and self._shown_to(node, now) & pieces == pieces
+        return self.has_follower(node) and self._shown_to(node, now) & pieces == pieces
 
     def sent(self, node: str, piece: int, size: int, *, now: float) -> None:
         """Record that a piece of `size` bytes was sent to `node`, which may have stopped following since."""
-        if node in self._followers:
+        if self.has_follower(node):
             self._followers[node].uploaded += size
         if self.distribution is not None:
             self.distribution.sent(node, piece, now=now)

@@ -174,8 +174,6 @@ async def test_losing_link_stays_until_the_peer_has_accepted_the_survivor(
             assert await ask(high, low) == Echo("hello")
             assert (high.linked(), high.statistics().dialed) == ({low.node_id}, 1)
             may_finish.set()
-        for link in high.table:
-            await link.opened.wait()
         await wait_links(high, 1)
         assert dial_directions(high) == [False]
 
