@@ -1,6 +1,6 @@
 """The exceptions that cross package boundaries, each with the fields that its handlers need.
 
-An error's message has the form `what failed: cause`. A UserError may add a line that starts with `hint: `. External
+An error's message has the form `what failed: cause`, and `problem_of` returns it with its hint and code. External
 text, such as an upstream's response or a name in a zip, must go through `printable` before it is put in a message.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
 from p2pmods.util.redact import redact_urls
 
@@ -57,14 +58,27 @@ def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
+def problem_of(error: BaseException) -> Problem:
+    """Return the text, hint and code of any exception. A message that quotes another error inherits its hint."""
+    problem = Problem.parse(str(error), error.code if isinstance(error, UserError) else "")
+    return problem._replace(hint=problem.hint or getattr(error, "advice", ""))
+
+
 class P2pmodsError(Exception):
     """The base class of all p2pmods errors."""
+
+    def __init__(self, text: str | Problem = "", *, hint: str = "") -> None:
+        super().__init__(str(text if isinstance(text, Problem) else Problem(text, hint)))
 
 
 class UserError(P2pmodsError):
     """An error that the user can fix. It is printed on stderr, and the exit status is `exit_code`."""
 
     exit_code = 1
+
+    def __init__(self, text: str | Problem = "", *, hint: str = "", code: str = "") -> None:
+        super().__init__(text, hint=hint)
+        self.code = text.code if isinstance(text, Problem) else code
 
 
 class UsageError(UserError):

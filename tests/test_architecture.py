@@ -58,7 +58,7 @@ LAYERS = (
     ("config", "logs"),
     ("gocmd", "concurrency"),
     ("gomod", "version"),
-    ("errors", "suggested_commands", "reports", "system", "util"),
+    ("errors", "problems", "suggested_commands", "reports", "system", "util"),
 )
 SANS_IO = ("trust", "protocol", "sumdb", "gomod", "reports", "util")
 IO_MODULES = frozenset(

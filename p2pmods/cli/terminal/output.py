@@ -101,10 +101,11 @@ def render(text: str, stream: TextIO) -> str:
     return "\n".join(lines)
 
 
-def confirm(question: str) -> bool:
+def confirm(question: str, *, default: bool = False) -> bool:
     """Ask a yes-or-no question on the terminal and return whether the answer is yes."""
-    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+    print(f"{question} {'[Y/n]' if default else '[y/N]'} ", end="", file=sys.stderr, flush=True)
+    line = sys.stdin.readline()
+    return line.strip().lower() in ("y", "yes") or (default and line.isspace())
 
 
 def terminal_width(stream: TextIO) -> int | None:

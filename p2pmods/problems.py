@@ -1,0 +1,32 @@
+"""A problem as data: what failed, what to do about it, and a code for decisions.
+
+Text is for people and may change, so a decision depends only on `code` or on the type of an exception.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+HINT: Final = "\nhint: "  # Separates a message from its advice in output, logs and responses.
+
+
+class Problem(NamedTuple):
+    """Something that went wrong. `str` gives the text, followed by a `hint:` line for each line of `hint`."""
+
+    text: str  # `what failed: cause`
+    hint: str = ""  # what to do, in the imperative
+    code: str = ""  # the kind of problem, if a decision depends on it
+
+    def __str__(self) -> str:
+        return HINT.join((self.text, *self.hints))
+
+    @property
+    def hints(self) -> list[str]:
+        """Each piece of advice."""
+        return [line for line in self.hint.split("\n") if line]
+
+    @classmethod
+    def parse(cls, message: str | None, code: str = "") -> Problem:
+        """Reverse `str`, for a message that arrives as text: from a node, a log or the store."""
+        text, *hints = (message or "").split(HINT)
+        return cls(text, "\n".join(hint.replace("\n", " ") for hint in hints), code)
