@@ -103,7 +103,7 @@ class App:
         access = None if token_access is None else self._go_sessions.identified_access(endpoints, token_access)
         if access is None:
             return None
-        return self._module_proxy.cached_response(path, access, self._public_modules.is_public)
+        return self._module_proxy.cached_response(path, access, self._public_modules.is_public_file)
 
     def describe(self, path: str, headers: Headers) -> tuple[str, str | None]:
         """Return `path` without anything that may be a token, and the name of the request's token, for logs."""

@@ -16,7 +16,7 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -85,7 +85,6 @@ class _RecentCommand:
     command: str
     directory: str
     stats: SessionStats
-    is_public: Callable[[str], bool]
     count: int = 0
     started_at: float = 0.0  # Unix time of the latest one
     finished: trio.Event | None = None
@@ -264,9 +263,7 @@ class GoSessions:
             if run_session is not None or not self._config.vcs_credentials:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run_session else {**credentials, **command.environment}
-                session.client_env = ClientEnvironment(
-                    environ, partial(self._privacy.is_private_for_client, client_lists=session.private)
-                )
+                session.client_env = ClientEnvironment(environ, self._privacy.private_for_client(session.private))
         return session, command, parent_editor(process)
 
     def _required_files(self, files: GoFiles | None) -> list[FileKey]:
@@ -305,9 +302,7 @@ class GoSessions:
         stats.record_package(teammate)
 
     def _new_entry(self, name: str, command: GoCommand, stats: SessionStats) -> _RecentCommand:
-        # The dashboard polls the report during a download, so each path is matched only once.
-        is_public = cache(lambda path: not self._privacy.is_private(path))
-        return _RecentCommand(name, printable(str(command.directory), 1000), stats, is_public)
+        return _RecentCommand(name, printable(str(command.directory), 1000), stats)
 
     def report(self) -> list[CommandReport]:
         """Return `commands` of `status --json`, newest first."""
@@ -323,7 +318,7 @@ class GoSessions:
             "directory": entry.directory,
             "count": entry.count,
             "at": entry.started_at,
-            **entry.stats.summary(entry.is_public),
+            **entry.stats.summary(self._privacy),
             "givers": self._classify_peers(entry.stats.providers),
             "running": entry.stats in running if entry.finished is None else not entry.finished.is_set(),
             **compiled,

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from p2pmods.alarms.raising import UnprovenDeliveries
     from p2pmods.api.sessions import Access, Session
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.fetch.recent_failures import RecentFailures
@@ -49,7 +50,7 @@ class ModuleProxyApi:
         prefetcher: Prefetcher,
         *,
         needs_proof: Callable[[FileKey], bool],
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
     ) -> None:
         self._store = store
         self._fetcher = fetcher
@@ -59,17 +60,19 @@ class ModuleProxyApi:
         self._failures = failures
         self._prefetcher = prefetcher
         self._needs_proof = needs_proof
-        self._is_private = is_private
+        self._privacy = privacy
         self._pin_log = FailureLog("failed to record go.sum pin")
         self._response_cache = ResponseCache(lambda: store.generation)
 
-    def cached_response(self, target: str, access: Access, is_public: Callable[[FetchResult], bool]) -> bytes | None:
+    def cached_response(
+        self, target: str, access: Access, is_public_file: Callable[[FetchResult], bool]
+    ) -> bytes | None:
         """Return the cached response for a metadata file, or None if the request has to be handled in full.
 
-        A public-only client gets the file only if it `is_public`.
+        A public-only client gets the file only if `is_public_file` accepts it.
         """
         cached, session = self._response_cache.get(target), access.session
-        if cached is None or (access.is_public_only and not is_public(cached.result)):
+        if cached is None or (access.is_public_only and not is_public_file(cached.result)):
             return None
         if session is not None and not session.accept(cached.result):
             return None
@@ -227,7 +230,7 @@ class ModuleProxyApi:
         if result.source not in (SourceKind.STORE, SourceKind.MODULE_CACHE):
             self._store.audit.token_used("downloaded", key, access.token_name)
         is_unverified = not result.proven and key.kind is not FileKind.INFO
-        if not access.is_public_only and (is_unverified or self._is_private(key.module.path)):
+        if not access.is_public_only and (is_unverified or not self._privacy.may_tell_peers(key.module.path)):
             self._store.audit.token_used("served", key, access.token_name)
 
     def _count_saving(self, result: FetchResult, session: Session | None) -> None:

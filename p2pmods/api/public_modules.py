@@ -50,11 +50,12 @@ from p2pmods.httpd.message import Response, text
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Collection
 
     from p2pmods.api.module_proxy import ModuleProxyApi
     from p2pmods.api.sessions import Access
     from p2pmods.api.sumdb import SumdbApi
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.version_lists import VersionLists
     from p2pmods.ingest.fetch_result import FetchResult
@@ -87,7 +88,7 @@ class PublicModulesApi:
         upstream: Upstream,
         *,
         has_proxy: bool,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
     ) -> None:
         self._module_proxy = module_proxy
         self._sumdb_api = sumdb_api
@@ -98,16 +99,16 @@ class PublicModulesApi:
         self._failures = failures
         self._upstream = upstream
         self._has_proxy = has_proxy
-        self._is_private = is_private
+        self._privacy = privacy
         self._has_no_sumdb = sumdb.statistics().state == "off"
         # Prefetch plans and their expiry, by whether their clients are anonymous. A prefetch has the rights of the
         # request that triggers it, so anonymous clients must not add files to the plan of any others.
         self._plans: dict[bool, tuple[PrefetchPlan, float]] = {}
 
-    def is_public(self, result: FetchResult) -> bool:
+    def is_public_file(self, result: FetchResult) -> bool:
         """Report whether the file is known to be public. Never waits."""
         key = result.key
-        if self._is_private(key.module.path):
+        if not self._privacy.may_tell_peers(key.module.path):
             return False
         return result.proven or (key.kind is FileKind.INFO and self._sumdb.cached_proof(key.module) is not None)
 
@@ -123,7 +124,7 @@ class PublicModulesApi:
         """Respond like `ModuleProxyApi` or `SumdbApi`, but as if no private module existed."""
         if self._has_no_sumdb:
             return _forbidden(access, "no module counts as public, because this server has no checksum database")
-        if (path := _module_path(route)) is not None and self._is_private(path):
+        if (path := _module_path(route)) is not None and not self._privacy.may_tell_peers(path):
             return _forbidden(access, "this path matches the server's patterns for private modules")
         try:
             match route:

@@ -14,8 +14,9 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.ingest.fetch_result import FetchFailed, FetchResult
     from p2pmods.reports.sessions import (
         DownloadSummary,
@@ -57,6 +58,7 @@ class SessionStats:
     _pending_since: float = 0.0
     _total_wait: float = 0.0  # seconds during which at least one request was pending
     _cached_report: SessionCounts | None = None
+    _is_verifiable: dict[str, bool] = field(default_factory=dict)  # by module path
 
     def _invalidate(self) -> list[SessionStats]:
         """Drop the cached reports of these statistics and their ancestors, and return all of them for updating."""
@@ -162,9 +164,9 @@ class SessionStats:
         files = self._files.copy().items()
         return [(key.module.path, key.module.version, key.kind.value, size) for key, (_, size, _) in files]
 
-    def summary(self, is_public: Callable[[str], bool] = lambda _: True) -> DownloadSummary:
+    def summary(self, privacy: Privacy) -> DownloadSummary:
         """Return the part of `report` that `status` shows. It is recomputed only after a change."""
-        report = self._cached_report = self._cached_report or self.report(is_public)
+        report = self._cached_report = self._cached_report or self.report(privacy)
         return {
             "modules": report["modules"],
             "bytes": report["bytes"],
@@ -177,11 +179,11 @@ class SessionStats:
             "waited_s": round(self._total_wait, 3),
         }
 
-    def report(self, is_public: Callable[[str], bool] = lambda _: True) -> SessionCounts:
+    def report(self, privacy: Privacy) -> SessionCounts:
         """Return the data for the summary line of `p2pmods run`. Safe to call in a worker thread during requests.
 
-        A module is attributed to the source of its zip, or else of its go.mod. Modules whose paths are not
-        `is_public` can never be verified, so they count as `private` and not as `unproven`.
+        A module is attributed to the source of its zip, or else of its go.mod. Modules that may not be looked up
+        in the checksum database can never be verified, so they count as `private` and not as `unproven`.
         """
         deltas, files, prefetched = self._delta_savings.copy(), self._files.copy(), self._prefetched.copy()
         unused_sizes = [size for key, size in prefetched.items() if key not in files]
@@ -196,7 +198,12 @@ class SessionStats:
             source_by_module[key.module.path, key.module.version] = source
         for source in source_by_module.values():
             sources[source.value]["modules"] += 1
-        private = {path for path in {path for path, _ in source_by_module} if not is_public(path)}
+        # The dashboard polls the report during a download, so each path is matched only once.
+        paths = {path for path, _ in source_by_module}
+        self._is_verifiable.update(
+            {path: privacy.may_ask_sumdb(path) for path in paths.difference(self._is_verifiable)}
+        )
+        private = {path for path in paths if not self._is_verifiable[path]}
         zips = [key for key in files if key.kind is FileKind.ZIP]
         with_zip = {key.module for key in zips}
         go_mods = [key for key in files if key.kind is FileKind.MOD and key.module not in with_zip]

@@ -22,10 +22,9 @@ from p2pmods.protocol.wire.sumdb_messages import AskTile, TileBytes
 from p2pmods.sumdb.tiles import parse_tile_path
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from p2pmods.api.routes import SumdbRoute
     from p2pmods.api.sessions import Access
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.sumdb_client.interface import SumdbClient
 
@@ -45,18 +44,12 @@ class SumdbApi:
         names: frozenset[str],
         failures: RecentFailures,
         *,
-        is_public: Callable[[str], bool],
-        record_request: Callable[[str], None],
+        privacy: Privacy,
     ) -> None:
-        """Module paths that are not `is_public` are never sent to the database.
-
-        `record_request` is called first with each path that a local client looks up.
-        """
         self._sumdb = sumdb
         self._names = names
         self._failures = failures
-        self._is_public = is_public
-        self._record_request = record_request
+        self._privacy = privacy
 
     async def respond(self, route: SumdbRoute, access: Access, *, cached_only: bool) -> Response:
         """Respond to a checksum database request.
@@ -99,8 +92,8 @@ class SumdbApi:
         if kind == "lookup":
             module = parse_lookup_name(rest)
             if not access.is_remote:
-                self._record_request(module.path)
-            if not self._is_public(module.path):
+                self._privacy.record_request(module.path)
+            if not self._privacy.may_ask_sumdb(module.path):
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
             return _text_response(await sumdb.lookup(module), NO_STORE)

@@ -22,16 +22,15 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     import weakref
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from contextlib import AbstractContextManager
 
 
 class ClientEnv(Protocol):
     """The part of `upstream.proxy.client_env.ClientEnvironment` that this lower layer needs."""
 
-    @property
-    def is_private(self) -> Callable[[str], bool]:
-        """A function that reports whether the user has marked a module path private."""
+    def applies_to(self, path: str) -> bool:
+        """Return whether this environment is used to download `path`, which the client must have marked private."""
 
 
 class WaitingClients(Protocol):
@@ -57,7 +56,7 @@ class RequestContext:
     def client_env_for(self, path: str) -> ClientEnv | None:
         """Return the client's environment if module `path` is private to that client, else None."""
         client_env = None if self.client_env is None else self.client_env()
-        return client_env if client_env is not None and client_env.is_private(path) else None
+        return client_env if client_env is not None and client_env.applies_to(path) else None
 
     def sharing_key(self, path: str | None = None) -> tuple[object, ...]:
         """Return a key that is equal for exactly those requests that may share a piece of work.

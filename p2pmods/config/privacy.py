@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from p2pmods.config.settings import Config
     from p2pmods.config.values import SwarmSetting
     from p2pmods.gocmd.settings import GoSettings
+    from p2pmods.gomod.patterns import PathMatcher
     from p2pmods.reports.status import PrivacyReport
 
 FILE_NAME: Final = "private.json"
@@ -66,9 +67,9 @@ log = structlog.get_logger()
 class Privacy:
     """The current privacy rules, which must be consulted before any module path leaves this machine.
 
-    The attributes `private`, `no_proxy` and `no_sumdb` are path matchers for the three lists. Paths in `shared` are
-    in all three, except that they are not in `no_proxy` if Go's settings call them private and still send them to a
-    proxy.
+    Each recipient has its own question: `may_tell_peers`, `may_ask_proxy` and `may_ask_sumdb`. For the paths in
+    `shared`, every answer is no, except that a proxy may be asked if Go's settings call a path private and still
+    send it to that proxy. `private` matches the paths in the `private` list.
     """
 
     def __init__(
@@ -92,22 +93,29 @@ class Privacy:
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         # Returns the lists of the commands that are running.
         self.sessions = sessions
-        self.private, self.no_proxy, self.no_sumdb = (_Matcher(partial(self._is_listed, key)) for key in KEYS)
+        self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
-    def is_private(self, path: str) -> bool:
-        """Return whether `path` is in any list, and so must not be sent to peers outside the team that shares it."""
-        return self.shared.matches(path) or any(
-            lists.hides(path) for lists in (*self._current_node_lists(), *self._client_lists_for(path))
-        )
+    def may_tell_peers(self, path: str) -> bool:
+        """Return whether `path` is in none of the lists, so that any peer, bucket or client may learn it.
 
-    def is_private_for_client(self, path: str, client_lists: Iterable[PrivateLists]) -> bool:
-        """Return whether `path` is private for a client whose environment has `client_lists`.
-
-        Unlike `is_private`, this ignores the lists of other commands, whether they are running or have exited.
+        If it is not, the team that shares the path may still learn it; see `owner`.
         """
-        return self.shared.matches(path) or any(
-            lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
-        )
+        return not self._hides(self._client_lists_for(path), path)
+
+    def may_ask_proxy(self, path: str) -> bool:
+        """Return whether `path` may be sent to the proxies in GOPROXY."""
+        return not self._is_listed("no_proxy", path)
+
+    def may_ask_sumdb(self, path: str) -> bool:
+        """Return whether `path` may be sent to the checksum database."""
+        return not self._is_listed("no_sumdb", path)
+
+    def private_for_client(self, client_lists: Sequence[PrivateLists]) -> PathMatcher:
+        """Return a matcher for the paths that are private for a client whose environment has `client_lists`.
+
+        Unlike `may_tell_peers`, this ignores the lists of other commands, whether they are running or have exited.
+        """
+        return _Matcher(partial(self._hides, client_lists))
 
     def owner(self, path: str) -> SwarmSetting | None:
         """Return the team that shares `path`, as `SharedPaths.owner` does.
@@ -170,6 +178,11 @@ class Privacy:
             "problems": list(go_env_problems(self._go_values[0])) if self._from_go else [],
         }
 
+    def _hides(self, client_lists: Iterable[PrivateLists], path: str) -> bool:
+        return self.shared.matches(path) or any(
+            lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
+        )
+
     def _is_listed(self, key: str, path: str) -> bool:
         node_lists = self._current_node_lists()
         if any(getattr(lists, key).matches(path) for lists in node_lists):
@@ -205,7 +218,7 @@ class Privacy:
 
 
 class _Matcher:
-    """A PathMatcher for one of the lists, which evaluates the current rules on every call."""
+    """A PathMatcher that evaluates the current rules on every call."""
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
         self.matches = matches

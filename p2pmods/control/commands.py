@@ -129,7 +129,7 @@ async def _why(node: CommandTarget, request: CommandRequest) -> WhyReport:
     )
     if report is None:
         raise UnknownModule(f"{module} is not in the cache")
-    report["private"] = not node.commands.is_public(module.path)
+    report["private"] = node.commands.is_unverifiable(module.path)
     if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):
         report["compiled"] = compiled
     return report
@@ -138,7 +138,7 @@ async def _why(node: CommandTarget, request: CommandRequest) -> WhyReport:
 @command("GET", "held")
 async def _search(node: CommandTarget, request: CommandRequest) -> SearchReport:
     store, text = node.commands.store, request.query.get("text", "")
-    report = await trio.to_thread.run_sync(held_report, store, text, node.commands.is_public)
+    report = await trio.to_thread.run_sync(held_report, store, text, node.commands.privacy)
     if compiled := await trio.to_thread.run_sync(who_compiled, store.data, text):
         report["compiled"] = compiled
     return report

@@ -43,9 +43,10 @@ from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.upstream.sink import BytesSink
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
     from pathlib import Path
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.control.publishing import Publisher
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.ingester import Ingester
@@ -131,10 +132,10 @@ class Importer:
         write_behind: WriteBehind,
         *,
         publisher: Publisher,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
     ) -> None:
         self._publisher = publisher
-        self._is_private = is_private
+        self._privacy = privacy
         self._store = store
         self._ingester = ingester
         self._prover = prover
@@ -150,7 +151,7 @@ class Importer:
         for module in {key.module for key in missing if self._prover.needs_proof(key)}:
             with suppress(SourceError, SumdbError):
                 await self._sumdb.prove_from(module, log)
-        private = {key.module for key in missing if self._is_private(key.module.path)}
+        private = {key.module for key in missing if not self._privacy.may_ask_sumdb(key.module.path)}
         return {
             "files": [str(key) for key in keys if key in missing or key.module in private],
             "private": [str(key) for key in keys if key.module in private],
@@ -209,7 +210,7 @@ class Importer:
         """Report whether this is a complete private version that only the user's trust can admit."""
         return (
             job.trusts_private
-            and self._is_private(module.path)
+            and not self._privacy.may_ask_sumdb(module.path)
             and {FileKind.MOD, FileKind.ZIP} <= {key.kind for key in keys}
             and await self._signed_hash(job.directory, FileKey(module, FileKind.ZIP)) is None
         )

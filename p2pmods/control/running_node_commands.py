@@ -19,8 +19,10 @@ from p2pmods.suggested_commands import current_node_selector
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.control.mesh_commands import MeshCommands
     from p2pmods.fetch.cache_contents import LocalFiles
+    from p2pmods.gomod.patterns import PathMatcher
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.reports.dashboard import LiveReport
@@ -44,6 +46,7 @@ class NodeCommands(StoreCommands):
         store: Store,
         local_files: LocalFiles,
         *,
+        privacy: Privacy,
         prover: Prover,
         sumdb: SumdbClient,
         upstream: Upstream,
@@ -57,7 +60,7 @@ class NodeCommands(StoreCommands):
         super().__init__(
             store,
             local_files,
-            is_public=prover.is_public,
+            privacy=privacy,
             has_sumdb=sumdb.statistics().state != "off",
             in_module_cache=local_files.in_module_cache,
             is_scanned=is_scanned,
@@ -129,9 +132,9 @@ class NodeCommands(StoreCommands):
     def frozen(self) -> str | None:
         return self._sumdb.name if self._sumdb.statistics().state == "frozen" else None
 
-    async def published_paths(self, is_private: Callable[[str], bool]) -> list[str]:
+    async def published_paths(self, private_paths: PathMatcher) -> list[str]:
         """Return the private module paths with a version published on this node, which may exist nowhere else."""
         try:
-            return list(filter(is_private, await trio.to_thread.run_sync(self.store.published_paths)))
+            return list(filter(private_paths.matches, await trio.to_thread.run_sync(self.store.published_paths)))
         except StoreError:
             return []

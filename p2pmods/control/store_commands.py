@@ -15,6 +15,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.reports.modules import CooldownReport, DamagedFile
     from p2pmods.reports.status import HttpsReport, StatusReport
@@ -29,7 +30,7 @@ async def _no_cooldown(_module: ModuleVersion) -> None:
 class StoreCommands:
     """A store as commands see it, with or without a running node.
 
-    `is_public` reports whether a path may be sent to the checksum database. Counts that depend on Go's module cache
+    `privacy` is None if the settings cannot be read. Counts that depend on Go's module cache
     are unknown until `is_scanned()` is true. `build_status` assembles the status report around `store_status`.
     `cooldown_report` describes the cooldown of a version, which only a running node applies.
     """
@@ -39,7 +40,7 @@ class StoreCommands:
         store: Store,
         local_files: LocalFiles,
         *,
-        is_public: Callable[[str], bool],
+        privacy: Privacy | None,
         has_sumdb: bool,
         in_module_cache: Callable[[], Usage | None],
         is_scanned: Callable[[], bool],
@@ -48,7 +49,7 @@ class StoreCommands:
     ) -> None:
         self.store = store
         self.local_files = local_files
-        self.is_public = is_public
+        self.privacy = privacy
         self._has_sumdb = has_sumdb
         self._module_cache_usage = in_module_cache
         self._build_status = build_status
@@ -59,6 +60,10 @@ class StoreCommands:
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
 
+    def is_unverifiable(self, path: str) -> bool:
+        """Return whether the module is private, so that the checksum database cannot verify it."""
+        return self.privacy is not None and not self.privacy.may_ask_sumdb(path)
+
     async def count_held(self) -> None:
         """Count the cache's contents in a thread, so that a report built right afterward does not block."""
         self._counted = await trio.to_thread.run_sync(self._count)
@@ -68,7 +73,7 @@ class StoreCommands:
         with suppress(StoreError):
             if self.is_scanned():
                 paths = Counter(path for path, _ in self.store.unproven_zips())
-                self._private = sum(count for path, count in paths.items() if not self.is_public(path))
+                self._private = sum(count for path, count in paths.items() if self.is_unverifiable(path))
         return (self._count_unproven(),)
 
     def status(self) -> StatusReport:
@@ -103,7 +108,9 @@ class StoreCommands:
             return None
         try:
             counts = self.store.unproven_by_path()
-            return sum(count for path, count in counts.items() if not self._has_sumdb or self.is_public(path))
+            return sum(
+                count for path, count in counts.items() if not self._has_sumdb or not self.is_unverifiable(path)
+            )
         except StoreError:
             return None
 

@@ -16,6 +16,7 @@ from p2pmods.trust.evidence import source_report
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.reports.alarms import AlarmSummary
     from p2pmods.reports.dashboard import RefusedReport
     from p2pmods.reports.mesh import PrivateFile
@@ -130,7 +131,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     }
 
 
-def held_report(store: Store, text: str, is_public: Callable[[str], bool]) -> SearchReport:
+def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.search(text, MAX_LISTED)
     return {
@@ -142,7 +143,7 @@ def held_report(store: Store, text: str, is_public: Callable[[str], bool]) -> Se
                 "bytes": size,
                 "proven": proven,
                 "zip": has_zip,
-                "private": not is_public(path),
+                "private": privacy is not None and not privacy.may_ask_sumdb(path),
             }
             for path, version, size, proven, has_zip in rows
         ],

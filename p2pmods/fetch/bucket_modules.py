@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.bucket.reader import BucketReader
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.upstream_block_check import PolicyCheck
     from p2pmods.ingest.deferred_proofs import DeferredProofs
@@ -72,7 +73,7 @@ class BucketModules:
         deferred: DeferredProofs,
         policy_check: PolicyCheck,
         *,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
         limits: SearchLimits,
     ) -> None:
         self._reader = reader
@@ -80,13 +81,13 @@ class BucketModules:
         self._prover = prover
         self.deferred = deferred
         self._policy_check = policy_check
-        self._is_private = is_private
+        self._privacy = privacy
         self._limits = limits
         self._had_last_file = False
 
     def covers(self, path: str) -> bool:
         """Return whether the module is public, so that its path may be sent to the bucket."""
-        return not self._is_private(path) and self._prover.is_public(path)
+        return self._privacy.may_tell_peers(path)
 
     def is_promising(self, module: ModuleVersion) -> bool:
         """Return whether the bucket works and is not known to lack the version."""

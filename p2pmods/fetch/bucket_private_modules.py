@@ -29,9 +29,8 @@ from p2pmods.trust.manifest import open_manifest
 from p2pmods.upstream.limits import RESOURCE_KINDS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from p2pmods.bucket.reader import BucketReader
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.ingester import Ingester
@@ -50,15 +49,19 @@ class BucketPrivateModules:
         manifests: ManifestVerifier,
         signers: Signers,
         *,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
         limits: SearchLimits,
     ) -> None:
-        self.covers = is_private
+        self._privacy = privacy
         self._reader = reader
         self._ingester = ingester
         self._manifests = manifests
         self._signers = signers
         self._limits = limits
+
+    def covers(self, path: str) -> bool:
+        """Return whether the module is private, so that it is read from the bucket's private part."""
+        return not self._privacy.may_tell_peers(path)
 
     async def fetch(self, key: FileKey, spool: Spool, h1: str | None, *, is_last_resort: bool) -> FetchResult:
         """Download a file to the empty `spool` and verify it. Raises SourceError, and leaves `spool` to the caller.

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.upstream_block_check import PolicyCheck
@@ -197,7 +198,7 @@ class PrefetchPlan:
 class Prefetcher:
     """Runs the workers that carry out the prefetch plans of all commands.
 
-    `is_public` returns whether a module path may be sent out without a client requesting it. `may_fetch` returns
+    Private modules are never prefetched, because only a client's request may reveal them. `may_fetch` returns
     whether prefetching is allowed now; it is not on a metered connection or with a nearly full disk.
     """
 
@@ -209,7 +210,7 @@ class Prefetcher:
         burst: BurstDetector,
         nursery: Tasks,
         *,
-        is_public: Callable[[str], bool],
+        privacy: Privacy,
         may_fetch: Callable[[], Awaitable[bool]],
     ) -> None:
         self._fetcher = fetcher
@@ -217,7 +218,7 @@ class Prefetcher:
         self._policy_check = policy_check
         self._burst = burst
         self._nursery = nursery
-        self._is_public = is_public
+        self._privacy = privacy
         self._may_fetch = may_fetch
         # Twice the limit for one command, so that one command's slow files do not block another's.
         self._limiter = trio.CapacityLimiter(2 * MAX_IN_FLIGHT)
@@ -309,7 +310,7 @@ class Prefetcher:
     async def _prefetch(self, plan: PrefetchPlan, key: FileKey) -> None:
         """Prefetch one file. Raises Unresponsive and StoreError."""
         Waiters().attach_current_task()  # no client waits for this fetch unless one requests the same file
-        if not plan.max_in_flight or key in plan.requested or not self._is_public(key.module.path):
+        if not plan.max_in_flight or key in plan.requested or not self._privacy.may_tell_peers(key.module.path):
             plan.refund(key)
             return
         if self._local_files.is_held(key):

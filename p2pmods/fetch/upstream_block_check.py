@@ -28,9 +28,8 @@ from p2pmods.upstream.errors import PolicyRefusal
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.limits import PolicyLimits
     from p2pmods.fetch.withdrawals import Withdrawals
     from p2pmods.gomod.module import ModuleVersion
@@ -63,14 +62,14 @@ class PolicyCheck:
         withdrawals: Withdrawals,
         nursery: Tasks,
         *,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
         limits: PolicyLimits,
     ) -> None:
         self._store = store
         self._upstream = upstream
         self._withdrawals = withdrawals
         self._nursery = nursery
-        self._is_private = is_private
+        self._privacy = privacy
         self._limits = limits
         self._upstream_id = f"{zlib.crc32(' '.join(upstream.statistics().steps).encode()):08x}"
         self._probes: BoundedDict[ModuleVersion, _Probe] = BoundedDict(MAX_PROBES)
@@ -86,7 +85,7 @@ class PolicyCheck:
             key.kind is FileKind.ZIP
             and not self._store.verdicts.is_fresh(key.module, self._upstream_id)
             and not self._upstream.is_forced_offline
-            and not self._is_private(key.module.path)
+            and self._privacy.may_tell_peers(key.module.path)
             and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.indexed_copies(key))
         )
 
@@ -179,7 +178,9 @@ class PolicyCheck:
         try:
             with fail_fast(), trio.move_on_after(self._limits.probe_timeout):
                 try:
-                    result = await self._upstream.probe_zip(key, corporate_only=self._is_private(module.path))
+                    result = await self._upstream.probe_zip(
+                        key, corporate_only=not self._privacy.may_tell_peers(module.path)
+                    )
                 except PolicyRefusal as error:
                     refusal = error
             probe.answered.set()

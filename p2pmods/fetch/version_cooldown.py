@@ -34,6 +34,7 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.reports.modules import CooldownReport
@@ -78,7 +79,7 @@ class Cooldown:
         fetcher: Fetcher,
         upstream: Upstream,
         *,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
         clock: Callable[[], float],
         limits: SearchLimits,
     ) -> None:
@@ -87,13 +88,13 @@ class Cooldown:
         self._sumdb = sumdb
         self._fetcher = fetcher
         self._upstream = upstream
-        self._is_private = is_private
+        self._privacy = privacy
         self._clock = clock
         self._info_days: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_CACHED_DATES)
 
     def covers(self, path: str) -> bool:
         """Return whether the cooldown applies to the module `path`."""
-        return self._days > 0 and not is_toolchain(path) and not self._is_private(path)
+        return self._days > 0 and not is_toolchain(path) and self._privacy.may_tell_peers(path)
 
     async def old_enough(self, path: str, versions: Sequence[str]) -> list[str]:
         """Return those of `versions`, which are in semver order, that `go` may choose. The result may be empty."""

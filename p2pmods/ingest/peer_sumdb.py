@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
     from p2pmods.errors import SumdbSecurityError
     from p2pmods.gomod.module import FileKey, ModuleVersion
     from p2pmods.ingest.limits import PeerFetchLimits
@@ -142,7 +143,7 @@ class PeerSumdbClient:
         nursery: Tasks,
         on_alarm: Callable[[DatabaseAlarm], None],
         peers: Callable[[], PeerSumdbSource],
-        may_share_path: Callable[[str], bool],
+        privacy: Privacy,
         limits: PeerFetchLimits,
     ) -> None:
         self.limits = limits
@@ -162,7 +163,7 @@ class PeerSumdbClient:
             url=url,
             nursery=nursery,
             on_alarm=freeze_both,
-            peering=SumdbPeering(peers=peers, may_share_path=may_share_path),
+            peering=SumdbPeering(peers=peers, privacy=privacy),
             limits=sumdb.limits,
         )
         self._client: CachingSumdbClient | None = None

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
     from p2pmods.ingest.burst_detector import BurstDetector
     from p2pmods.ingest.limits import ProofLimits
     from p2pmods.store.store import Store, StoredFile
@@ -99,7 +100,7 @@ class Prover:
         unproven_deliveries: UnprovenDeliveries,
         burst: BurstDetector,
         *,
-        is_public: Callable[[str], bool],
+        privacy: Privacy,
         nursery: Tasks,
         limits: ProofLimits,
         record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
@@ -109,7 +110,7 @@ class Prover:
         self._sumdb = sumdb
         self._alarms = alarms
         self._unproven_deliveries = unproven_deliveries
-        self._is_public = is_public
+        self._privacy = privacy
         self._singleflight: Singleflight[Proof] = Singleflight(nursery, _LOOKUP_ERRORS)
         self._nursery = nursery
         self._wakeup = trio.Event()
@@ -122,13 +123,11 @@ class Prover:
         self._lookup_failures: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_TRACKED_FAILURES)
         self._lookup_log = FailureLog("checksum database lookup failed; will retry")
 
-    def is_public(self, path: str) -> bool:
-        """Return whether this module path may be sent to the checksum database."""
-        return self._is_public(path)
-
     def needs_proof(self, key: FileKey) -> bool:
         """Return whether this file is verified against the database, as a public module's `.mod` and zip are."""
-        return not self._is_disabled and key.kind is not FileKind.INFO and self._is_public(key.module.path)
+        return (
+            not self._is_disabled and key.kind is not FileKind.INFO and self._privacy.may_ask_sumdb(key.module.path)
+        )
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
         """Start or join the lookup of a version's record. The cached files are compared with it when it arrives."""
@@ -223,7 +222,7 @@ class Prover:
         return sorted(filter(self.needs_proof, self._store.filter_unproven(modules)))
 
     async def _prove(self, module: ModuleVersion) -> Proof:
-        if not self._is_public(module.path):  # The path may have become private while it was queued.
+        if not self._privacy.may_ask_sumdb(module.path):  # The path may have become private while it was queued.
             raise Refused(self._sumdb.name, f"{module.path} is private, so it is not looked up")
         proof = await self._sumdb.prove(module)
         await self.attach_proof(module, proof)
@@ -326,7 +325,7 @@ class Prover:
         # After a failed round, send one lookup at a time until the database answers.
         state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.max_in_flight))
         await self._prove_pinned(state)
-        due = partial(self._store.unproven_due, self._limits.batch_size, self._is_public)
+        due = partial(self._store.unproven_due, self._limits.batch_size, self._privacy.may_ask_sumdb)
         while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
             state.delays = {}
             with_home = {module for module in modules if self.record_home(module) is not None}
@@ -347,7 +346,9 @@ class Prover:
         """Look up the files that only a go.sum pins. They are not in the store's queue."""
         modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
         due = [
-            module for module in modules if self._is_public(module.path) and self._pinned_due.get(module, now) <= now
+            module
+            for module in modules
+            if self._privacy.may_ask_sumdb(module.path) and self._pinned_due.get(module, now) <= now
         ]
         for start in range(0, len(due), self._limits.batch_size):
             await self._prove_each(due[start : start + self._limits.batch_size], state)

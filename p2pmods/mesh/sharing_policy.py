@@ -12,6 +12,7 @@ from p2pmods.trust.evidence import SumdbProof
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.store.types import StoredFile
 
 
@@ -22,15 +23,15 @@ class SharingPolicy:
     database has verified. Requests by hash within a team are the exception: they also cover unverified files and the
     team's private modules.
 
-    `database` is the name of that database, as it appears in proofs. `is_private` matches private module paths.
-    `is_public` says that anyone may join the swarm. `is_team_module` matches the private paths that this swarm's
-    members share with each other and with nobody else.
+    `database` is the name of that database, as it appears in proofs. `is_public` says that anyone may join the
+    swarm. `is_team_module` matches the private paths that this swarm's members share with each other and with
+    nobody else.
     """
 
     def __init__(
         self,
         database: str,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
         *,
         is_public: bool,
         is_team_module: Callable[[str], bool] = lambda _: False,
@@ -38,7 +39,7 @@ class SharingPolicy:
         self.is_public = is_public
         self.database = database
         self.is_team_module = is_team_module
-        self._is_private = is_private
+        self._privacy = privacy
         self.paused = False  # whether the user has paused uploads
         self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
         self.metered_known = trio.Event()
@@ -57,20 +58,24 @@ class SharingPolicy:
 
     def may_ask(self, path: str) -> bool:
         """Return whether peers may see this module path."""
-        return self.is_team_module(path) or not self._is_private(path)
+        return self.is_team_module(path) or self._privacy.may_tell_peers(path)
 
     def may_look_up(self, path: str) -> bool:
         """Return whether this module path may be sent to the directory.
 
         A home requests missing files from its own upstream, and it may not know which paths are private.
         """
-        return not self._is_private(path)
+        return self._privacy.may_tell_peers(path)
 
     def may_upload(self, stored: StoredFile) -> bool:
         """Return whether peers may download this file.
 
         An `.info` file has no proof; it travels with a verified `.mod`.
         """
-        if not self.is_uploading or stored.key.kind is FileKind.INFO or self._is_private(stored.key.module.path):
+        if (
+            not self.is_uploading
+            or stored.key.kind is FileKind.INFO
+            or not self._privacy.may_tell_peers(stored.key.module.path)
+        ):
             return False
         return any(isinstance(item, SumdbProof) and item.database == self.database for item in stored.evidence)

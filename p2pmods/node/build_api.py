@@ -167,7 +167,7 @@ def _build_module_proxy(
         fetch.failures,
         fetch.prefetcher,
         needs_proof=ingest.prover.needs_proof,
-        is_private=core.privacy.is_private,
+        privacy=core.privacy,
     )
 
 
@@ -188,8 +188,7 @@ def _app_builder(
         sumdb.client,
         frozenset({sumdb.client.name}),
         fetch.failures,
-        is_public=lambda path: not privacy.no_sumdb.matches(path),
-        record_request=privacy.record_request,
+        privacy=privacy,
     )
     public_modules = PublicModulesApi(
         module_proxy,
@@ -201,7 +200,7 @@ def _app_builder(
         fetch.failures,
         upstream.client,
         has_proxy=any(step.kind == "url" for step in config.upstream),
-        is_private=privacy.is_private,
+        privacy=privacy,
     )
     authenticator = Authenticator(
         tokens_path(config.data, config.tokens_file),

@@ -60,6 +60,7 @@ def build_control(
     commands = NodeCommands(
         store,
         fetch.local_files,
+        privacy=core.privacy,
         prover=ingest.prover,
         sumdb=sumdb.client,
         upstream=upstream.client,
@@ -93,7 +94,7 @@ def build_control(
             ingest.manifests,
             ingest.write_behind,
             publisher=publisher,
-            is_private=core.privacy.no_sumdb.matches,
+            privacy=core.privacy,
         ),
         publisher=publisher,
         go_sessions=go_sessions,

@@ -57,13 +57,12 @@ def build_fetch(
 ) -> FetchParts:
     """Build the fetcher and the objects around it."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
-    is_private = core.privacy.is_private
     local_files = LocalFiles(store, ingest.module_cache)
     failures = RecentFailures(time.time)
     projects = Projects(config.data, local_files, time.time, limits.store)
     withdrawals = Withdrawals(store, ingest.write_behind, core.alarms, projects)
     policy_check = PolicyCheck(
-        store, upstream.client, withdrawals, background, is_private=is_private, limits=limits.policy
+        store, upstream.client, withdrawals, background, privacy=core.privacy, limits=limits.policy
     )
     bucket_modules = None
     if bucket is not None and config.sumdb is not None:
@@ -73,13 +72,13 @@ def build_fetch(
             ingest.prover,
             ingest.deferred_proofs,
             policy_check,
-            is_private=is_private,
+            privacy=core.privacy,
             limits=limits.search,
         )
     private_bucket = None
     if bucket is not None and config.bucket_private:
         private_bucket = BucketPrivateModules(
-            bucket, ingest.ingester, ingest.manifests, core.signers, is_private=is_private, limits=limits.search
+            bucket, ingest.ingester, ingest.manifests, core.signers, privacy=core.privacy, limits=limits.search
         )
     peers, deltas = _build_peers(context, core, upstream, sumdb, ingest), None
     if config.delta_downloads:
@@ -112,7 +111,7 @@ def build_fetch(
         sumdb.client,
         fetcher,
         upstream.client,
-        is_private=is_private,
+        privacy=core.privacy,
         clock=upstream.clock.earliest,
         limits=limits.search,
     )
@@ -174,6 +173,6 @@ def _build_prefetcher(
         sources.policy_check,
         ingest.burst,
         sources.nursery,
-        is_public=lambda path: not core.privacy.is_private(path),
+        privacy=core.privacy,
         may_fetch=may_prefetch,
     )

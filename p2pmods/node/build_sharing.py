@@ -86,7 +86,7 @@ def build_sharing(
         )
         swarms.build(parts, replicator)
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
-    files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
+    files = public_files(store, peer_sumdb, core.privacy, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
     return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer, bucket_report=bucket_report)
 
@@ -125,7 +125,7 @@ def _build_bucket_writer(
     if config.sumdb is not None:
         checksums = ChecksumUploader(bucket, sumdb.client, config.sumdb.verifier_key, queue)
     files = FileUploader(
-        bucket, store, checksums, signer if config.bucket_private else None, core.signers, core.privacy.is_private
+        bucket, store, checksums, signer if config.bucket_private else None, core.signers, core.privacy
     )
     limits = context.limits.maintenance.uploads
     return BucketWriter(bucket, store, files, checksums, wait_idle=ingest.prover.wait_idle, limits=limits)

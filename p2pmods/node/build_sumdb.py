@@ -34,9 +34,6 @@ def build_sumdb(
     if setting is None:
         return SumdbParts(client=NoSumdb(), for_peers=None)
 
-    def is_public(path: str) -> bool:
-        return not core.privacy.is_private(path)
-
     on_alarm = partial(core.alarms.database_forked, setting.name)
     files = SumdbFiles(config.data, setting.name, clock=upstream.clock.latest)
     memory_cache = MemorySumdbCache(files.root, context.limits.for_peers.max_cache_bytes)
@@ -56,7 +53,7 @@ def build_sumdb(
         on_alarm=on_alarm,
         peering=SumdbPeering(
             peers=core.swarms.sumdb_peers,
-            may_share_path=is_public,
+            privacy=core.privacy,
             source_for_heads=AnonymousUpstream(upstream.client),
             public_peers=core.swarms.may_serve_strangers,
         ),
@@ -73,7 +70,7 @@ def build_sumdb(
         nursery=context.background,
         on_alarm=on_alarm,
         peers=core.swarms.sumdb_peers,
-        may_share_path=is_public,
+        privacy=core.privacy,
         limits=context.limits.for_peers,
     )
     return SumdbParts(client=client, for_peers=for_peers)

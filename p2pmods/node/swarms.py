@@ -94,7 +94,7 @@ class Swarms:
         self._limits = limits
         self._nursery = nursery
         # The policy of a node without a mesh. It only tracks whether the connection is metered.
-        self._meshless_policy = SharingPolicy("", lambda _: True, is_public=False)
+        self._meshless_policy = SharingPolicy("", privacy, is_public=False)
         self._is_watching_metered = False
         self._privacy = privacy
         try:
@@ -423,7 +423,7 @@ class Swarms:
         """Create the mesh of `swarm`, which the caller must run. Raises UserError."""
         policy = SharingPolicy(
             parts.sumdb.name,
-            self._privacy.is_private,
+            self._privacy,
             is_public=swarm == PUBLIC_SWARM,
             is_team_module=partial(self.shares_path, swarm),
         )

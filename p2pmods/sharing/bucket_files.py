@@ -32,9 +32,10 @@ from p2pmods.trust.manifest import open_manifest
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from p2pmods.bucket.client import Bucket
+    from p2pmods.config.privacy import Privacy
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.sharing.manifest_signer import ManifestSigner
@@ -63,14 +64,14 @@ class FileUploader:
         checksums: ChecksumUploader | None,
         signer: ManifestSigner | None,
         signers: Signers,
-        is_private: Callable[[str], bool],
+        privacy: Privacy,
     ) -> None:
         self._bucket = bucket
         self._store = store
         self._checksums = checksums
         self._signer = signer
         self._signers = signers
-        self._is_private = is_private
+        self._privacy = privacy
         self._large_files = trio.Lock()
         self._conflicts: BoundedDict[ModuleVersion, None] = BoundedDict(MAX_REMEMBERED_KEYS)
         self.damaged: BoundedDict[str, None] = BoundedDict(MAX_REMEMBERED_KEYS)  # keys to overwrite regardless
@@ -81,7 +82,7 @@ class FileUploader:
 
         The `.mod` of a denied version is still served, because `go` needs it for the module graph.
         """
-        is_hidden = self._signer is None and self._is_private(module.path)
+        is_hidden = self._signer is None and not self._privacy.may_tell_peers(module.path)
         return not is_hidden and not self._store.marks(FileKey(module, kind))
 
     async def object_sizes(self, path: str) -> dict[str, int]:
@@ -119,7 +120,7 @@ class FileUploader:
 
     async def _upload_evidence(self, module: ModuleVersion) -> list[StoredFile]:
         """Upload the version's record or manifest, and return the local `.mod` files and zips that it verifies."""
-        if self._is_private(module.path):
+        if not self._privacy.may_tell_peers(module.path):
             signed = None if self._signer is None else await self._signer.manifest(module)
             if signed is None or not self._signers.is_satisfied_by(signed.signatures):
                 return []

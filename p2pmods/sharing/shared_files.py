@@ -25,8 +25,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.ingest.fetch_result import FetchResult
@@ -249,13 +248,13 @@ class SharedFiles:
 def public_files(
     store: Store,
     sumdb: PeerSumdbClient,
-    is_private: Callable[[str], bool],
+    privacy: Privacy,
     local_files: LocalFiles,
     fetcher: Fetcher,
     manifest_signer: ManifestSigner,
 ) -> SharedFiles:
     """Return the files that anyone may download, regardless of what this node's meshes currently share."""
-    policy = SharingPolicy(sumdb.name, is_private, is_public=True)
+    policy = SharingPolicy(sumdb.name, privacy, is_public=True)
     return SharedFiles(store, sumdb, policy, local_files, fetcher, manifest_signer)
 
 

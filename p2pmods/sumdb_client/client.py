@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
     from p2pmods.bucket.reader import BucketReader
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.store.files.sumdb import SumdbDirectory
@@ -65,7 +66,7 @@ class SumdbPeering:
     """How a client works with peers. By default it has none."""
 
     peers: Callable[[], PeerSumdbSource] = NoPeers  # returns the peers to ask for what the upstream cannot deliver
-    may_share_path: Callable[[str], bool] = lambda _: False  # whether a module path may be sent to peers
+    privacy: Privacy | None = None  # without it, no module path is sent to peers
     # Replaces the client's source when a peer's tree head is checked, while `public_peers()` is true.
     source_for_heads: SumdbSource | None = None
     public_peers: Callable[[], bool] = lambda: True
@@ -100,7 +101,7 @@ class CachingSumdbClient:
         track_growth: bool = False,
         limits: SumdbLimits,
     ) -> None:
-        verifier, may_share_path = parse_verifier(key), peering.may_share_path
+        verifier, privacy = parse_verifier(key), peering.privacy
         files = storage.files or SumdbFiles(storage.data, verifier.name)
         remote = RemoteLog(verifier.name, source, url)
         go_state = storage.go_state or LocalGoState(verifier, storage.gopath, storage.module_cache)
@@ -108,11 +109,11 @@ class CachingSumdbClient:
         if (memory_cache := storage.memory_cache) is not None:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
         log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits)
-        sources = LogSources(log, remote, peering.peers, may_share_path, nursery, storage.bucket)
+        sources = LogSources(log, remote, peering.peers, privacy, nursery, storage.bucket)
         anonymous = sources
         if peering.source_for_heads is not None:
             anonymous = LogSources(
-                log, RemoteLog(verifier.name, peering.source_for_heads, url), NoPeers, may_share_path, nursery
+                log, RemoteLog(verifier.name, peering.source_for_heads, url), NoPeers, privacy, nursery
             )
 
         def head_sources() -> LogSources:
@@ -131,7 +132,7 @@ class CachingSumdbClient:
         self._sources = sources
         self._head_sources = head_sources
         self._records = RecordCache(verifier, files, sources, cache, log, checker, heads, nursery=nursery)
-        self._replies = PeerReplies(log, self._records, may_share_path)
+        self._replies = PeerReplies(log, self._records, privacy)
 
     @property
     def limits(self) -> SumdbLimits:

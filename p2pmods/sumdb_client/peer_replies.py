@@ -23,8 +23,9 @@ from p2pmods.sumdb.tile_bundle import tiles_for_head, tiles_for_record
 from p2pmods.sumdb.tiles import width_in
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb.tlog import TreeHead
@@ -38,13 +39,13 @@ _TILE_OVERHEAD: Final = 16  # Bytes in an encoded tile besides its hashes.
 class PeerReplies:
     """Answers peers' requests for records, tiles and tree heads.
 
-    A module path that `may_share_path` rejects is private, and gets the same reply as a record that is not cached.
+    A private module path gets the same reply as a record that is not cached.
     """
 
-    def __init__(self, log: VerifiedLog, records: RecordCache, may_share_path: Callable[[str], bool]) -> None:
+    def __init__(self, log: VerifiedLog, records: RecordCache, privacy: Privacy | None) -> None:
         self._log = log
         self._records = records
-        self._may_share_path = may_share_path
+        self._privacy = privacy
 
     def reply(self, request: SumdbRequest) -> SumdbReply:
         """Return the reply to `request`. Never fetches or waits, and reads at most a few tiles from disk."""
@@ -58,7 +59,8 @@ class PeerReplies:
         return self._head(request, head)
 
     def _record(self, module: ModuleVersion, head: TreeHead, peer_tree_size: int, levels: int) -> SumdbReply:
-        proven = self._records.cached(module) if self._may_share_path(module.path) else None
+        is_shareable = self._privacy is not None and self._privacy.may_tell_peers(module.path)
+        proven = self._records.cached(module) if is_shareable else None
         if proven is None or len(proven.record.text) > MAX_TEXT:
             return NotHeld()
         record = proven.record

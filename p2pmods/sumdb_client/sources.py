@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
     from p2pmods.bucket.reader import BucketReader
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle
     from p2pmods.sumdb_client.log import VerifiedLog
@@ -47,8 +48,7 @@ T = TypeVar("T")
 class LogSources:
     """Runs an operation against one source after another, and bans a peer that sends invalid data.
 
-    `peers` returns the current mesh. `may_share_path` says whether a module path may be sent to peers and the
-    bucket.
+    `peers` returns the current mesh. Without `privacy`, no module path is sent to peers or the bucket.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class LogSources:
         log: VerifiedLog,
         upstream: LogSource,
         peers: Callable[[], PeerSumdbSource],
-        may_share_path: Callable[[str], bool],
+        privacy: Privacy | None,
         nursery: Tasks,
         bucket: BucketReader | None = None,
     ) -> None:
@@ -65,12 +65,12 @@ class LogSources:
         self._limits = log.limits
         self._upstream = upstream
         self._peers = peers
-        self._may_share_path = may_share_path
+        self._privacy = privacy
         self._nursery = nursery
 
     async def fetch(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
         """Run `attempt`, which needs the record of `module` if that is given, against all sources in turn."""
-        bucket = self._bucket if module is None or self._may_share_path(module.path) else None
+        bucket = self._bucket if self._may_share(module) else None
         if bucket is not None and module is not None and not bucket.lacks(module):
             with suppress(NoResult):
                 return await self._with_bucket(bucket, attempt, module, is_last_resort=False)
@@ -140,7 +140,7 @@ class LogSources:
     async def _with_peers(
         self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, tried_peers: list[str]
     ) -> T:
-        if module is None or self._may_share_path(module.path):
+        if self._may_share(module):
             tried_peers += (await self._peers().candidates(module))[: self._limits.max_peers]
         for node_id in tried_peers:
             try:
@@ -183,3 +183,6 @@ class LogSources:
             raise
         except (SumdbError, MalformedData) as error:
             raise PeerError(node_id, f"sent an invalid proof: {error}") from error
+
+    def _may_share(self, module: ModuleVersion | None) -> bool:
+        return module is None or (self._privacy is not None and self._privacy.may_tell_peers(module.path))

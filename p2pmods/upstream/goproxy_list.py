@@ -40,8 +40,8 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.gomod.goproxy import ProxyStep
-    from p2pmods.gomod.patterns import PathMatcher
     from p2pmods.upstream.net.circuit_breaker import HostReachability
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.proxy.hosts import HostStatistics
@@ -82,14 +82,14 @@ class Upstream:
         self,
         steps: tuple[ProxyStep, ...],
         *,
-        no_proxy: PathMatcher,
+        privacy: Privacy,
         client: ProxyClient,
         vcs: VersionControl | None,
         reachability: HostReachability,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._steps = steps
-        self._no_proxy = no_proxy
+        self._privacy = privacy
         self._client = client
         self._vcs = vcs
         self._reachability = reachability
@@ -152,7 +152,7 @@ class Upstream:
         path = key.module.path
         if self.is_forced_offline or not self._steps:
             return Availability.UNKNOWN
-        if self._no_proxy.matches(path):
+        if not self._privacy.may_ask_proxy(path):
             return Availability.ABSENT
         return await self._policy.probe(key.url_path, client_env_for(path), corporate_only=corporate_only)
 
@@ -198,7 +198,7 @@ class Upstream:
         """Return whether `endpoint` is a lookup of a module path that matches GONOPROXY."""
         if not endpoint.startswith("lookup/"):
             return False
-        return self._no_proxy.matches(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
+        return not self._privacy.may_ask_proxy(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
 
     def on_offline(self, callback: Callable[[], None]) -> None:
         """Set the function to call when no upstream host responds anymore."""
@@ -261,7 +261,7 @@ class Upstream:
             return await self._try_entries(path, from_proxy, from_vcs)
 
         async def request(step: ProxyStep, other_path: str) -> bytes:
-            if self._no_proxy.matches(other_path):
+            if not self._privacy.may_ask_proxy(other_path):
                 raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
             kind = ResourceKind.LIST if probe.endpoint == LIST else ResourceKind.INFO
             return await self._get(
@@ -280,7 +280,7 @@ class Upstream:
         if self.is_forced_offline:
             raise UpstreamUnavailable("upstream", self._reachability.offline_reason)
         failures = StepFailures()
-        if self._no_proxy.matches(path):
+        if not self._privacy.may_ask_proxy(path):
             return await self._from_vcs(from_vcs)
         for step in self._steps:
             try:

@@ -15,6 +15,7 @@ import trio
 from p2pmods.api.limits import ApiLimits
 from p2pmods.api.sessions import SessionRegistry
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
@@ -111,7 +112,7 @@ def environments_in_memory(token: str = "k1lled") -> int:
 def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -> None:
     now = 0.0
     sessions = SessionRegistry(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
-    session = sessions.open(None, "", client_env=ClientEnvironment({"TOKEN": "t0ken"}, lambda _: True))
+    session = sessions.open(None, "", client_env=ClientEnvironment({"TOKEN": "t0ken"}, Patterns("*")))
     now = ApiLimits().session_idle_timeout - 1
     sessions.find(session.token)
     now += ApiLimits().session_idle_timeout - 1

@@ -23,6 +23,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.api import test_go_sessions as plain
 from tests.mesh.test_private_swarms import OFFICE
+from tests.privacy import FixedPrivacy
 from tests.world import WIDGET, open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -187,7 +188,7 @@ async def test_dashboard_shows_the_verdict_the_team_and_compiled_packages(
     monkeypatch.setattr(BuildCache, "traffic", lambda _: traffic | {"peers": {teammate["node_id"]: traffic}})
     build = {"command": "go build", "directory": "/src", "count": 1, "at": 1.0, "running": False}
     build |= {"givers": {"colleagues": 0, "strangers": 0}, "compiled": {"packages": 362, "peers": 1}}
-    monkeypatch.setattr(GoSessions, "report", lambda _: [{**SessionStats().summary(), **build}])
+    monkeypatch.setattr(GoSessions, "report", lambda _: [{**SessionStats().summary(FixedPrivacy()), **build}])
     async with world.node(**world.meshed()) as node:
         await node.control("POST", "swarms", {**OFFICE.to_json(), "patterns": "corp.example"})
         await open_page(page, node)

@@ -9,6 +9,7 @@ from p2pmods.api.session_stats import SessionStats
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
 from p2pmods.upstream.errors import NotOnAnyProxy, Unreachable
+from tests.privacy import FixedPrivacy
 
 
 @pytest.mark.parametrize(
@@ -36,7 +37,7 @@ def test_repeated_reason_is_shown_once() -> None:
     assert failure.text() == f"p2pmods: a.example/b@v1.0.0.zip: refused\n{reason}\n"
     session = SessionStats()
     session.record_failure(failure)
-    assert session.report()["missing"][0]["tried"] == []
+    assert session.report(FixedPrivacy())["missing"][0]["tried"] == []
     tried = [Refused("store", "no"), *failure.tried]
     another = FetchFailed("a.example/b@v1.0.0.zip", FailureVerdict.REFUSED, tried, reason)
     assert another.text().splitlines()[1:] == [reason, "store: no"]

@@ -11,6 +11,7 @@ from p2pmods.api.session_stats import SessionStats
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import SourceKind
+from tests.privacy import FixedPrivacy
 
 SUB = ModuleVersion("go.example/x/text/sub", "v1.0.0")
 
@@ -37,7 +38,7 @@ def session(
 
 
 def missing(stats: SessionStats) -> list[str]:
-    return [item["name"] for item in stats.report()["missing"]]
+    return [item["name"] for item in stats.report(FixedPrivacy())["missing"]]
 
 
 @pytest.mark.parametrize("ending", ["@v1.0.0.info", "/@v/list", "@latest", "@main"])
@@ -118,9 +119,9 @@ def test_only_requested_zips_count_as_downloads() -> None:
     stats.record(served(bare, FileKind.MOD), pinned=False)
     stats.record(served(probed, FileKind.INFO), pinned=False)
     stats.record_prefetch(served(prefetched, FileKind.ZIP))
-    report = stats.report()
+    report = stats.report(FixedPrivacy())
     assert report["modules"] == 3
     assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
     assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
-    assert stats.summary()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0}
+    assert stats.summary(FixedPrivacy())["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0}
     assert stats.progress()["zip_count"] == 1

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 PRIVATE, PUBLIC = "corp.example/lib", "example.com/lib"
-ANN, BOB = (ClientEnvironment({}, Patterns("corp.example").matches) for _ in range(2))
+ANN, BOB = (ClientEnvironment({}, Patterns("corp.example")) for _ in range(2))
 
 
 @pytest.mark.usefixtures("autojump_clock")

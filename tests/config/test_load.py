@@ -62,7 +62,7 @@ def load(
 
 def is_private(config: Config, path: str) -> bool:
     """Return whether `path` must be hidden from peers."""
-    return Privacy(config, GoSettings({"GOENV": "off", "PATH": ""})).is_private(path)
+    return not Privacy(config, GoSettings({"GOENV": "off", "PATH": ""})).may_tell_peers(path)
 
 
 def upstream_of(config: Config) -> list[str]:

@@ -34,8 +34,8 @@ def make_privacy(environ, **flags):
 
 def visible_to(privacy, path=PATH):
     """Return the parties that `path` may be sent to."""
-    lists = {"peers": privacy.is_private, "proxy": privacy.no_proxy.matches, "database": privacy.no_sumdb.matches}
-    return {party for party, hides in lists.items() if not hides(path)}
+    questions = {"peers": privacy.may_tell_peers, "proxy": privacy.may_ask_proxy, "database": privacy.may_ask_sumdb}
+    return {party for party, may_learn in questions.items() if may_learn(path)}
 
 
 EVERYBODY = {"peers", "proxy", "database"}

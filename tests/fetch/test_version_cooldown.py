@@ -23,6 +23,7 @@ from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.sumdb_client.interface import NoSumdb
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.trust.evidence import Source, SourceKind
+from tests.privacy import FixedPrivacy
 from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
@@ -347,7 +348,7 @@ def make_cooldown(days: int, published: DatedUpstream) -> Cooldown:
         NoSumdb(),
         cast("Fetcher", NoFiles()),
         cast("Upstream", published),
-        is_private=lambda _: False,
+        privacy=FixedPrivacy(),
         clock=NOW.timestamp,
         limits=SearchLimits(),
     )

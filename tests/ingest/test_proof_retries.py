@@ -16,6 +16,7 @@ from p2pmods.ingest.limits import ProofLimits
 from p2pmods.ingest.prover import Prover
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
+from tests.privacy import FixedPrivacy
 from tests.store.samples import put
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ async def test_failed_lookups_back_off(
             unused,
             unused,
             BurstDetector(),
-            is_public=lambda _: True,
+            privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(),
         )

@@ -22,6 +22,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
 from tests.polling import wait_until
+from tests.privacy import FixedPrivacy
 from tests.store.samples import put
 from tests.world import WIDGET, Client, World, zip_h1
 
@@ -175,7 +176,7 @@ async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
             unused,
             unused,
             BurstDetector(),
-            is_public=lambda _: True,
+            privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(max_in_flight=1),
         )

@@ -10,12 +10,12 @@ import trio
 
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.limits import UpstreamLimits
 from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
+from tests.privacy import FixedPrivacy
 from tests.upstream.world import accept_any
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ async def upstream() -> AsyncIterator[Upstream]:
     goproxy = (await trio.run_process([go, "env", "GOPROXY"], capture_stdout=True)).stdout.decode().strip()
     reachability = HostReachability()
     client = ProxyClient(reachability, limits=UpstreamLimits())
-    yield Upstream(parse_goproxy(goproxy), no_proxy=Patterns(), client=client, vcs=None, reachability=reachability)
+    yield Upstream(parse_goproxy(goproxy), privacy=FixedPrivacy(), client=client, vcs=None, reachability=reachability)
     client.close()
 
 

@@ -12,6 +12,7 @@ from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.trust.evidence import SumdbProof
 from p2pmods.trust.file_verification import ExpectedHash
 from p2pmods.upstream.sink import BytesSink
+from tests.privacy import FixedPrivacy
 
 
 @dataclass
@@ -34,7 +35,7 @@ class FakeCall:
 
 def open_gate(path: str = "example.org/acme/widget") -> StreamingGate:
     """Return an open gate, as for a zip that the checksum database lists and that comes from a public source."""
-    policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=True)
+    policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=True)
     gate = StreamingGate(path, policy, lambda _server: True)
     gate.comes_from_peer()
     gate.set_expected_hash(ExpectedHash("h1:x", SumdbProof("sum.example.org", 0, 1)))

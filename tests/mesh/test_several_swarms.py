@@ -243,4 +243,4 @@ async def test_private_paths_of_a_removed_setting_are_not_looked_up(world: World
     await cluster.stop(await cluster.start("ann", swarm=format_invite(TEAM)))
     ann = await cluster.start("ann", swarm="public")
     assert not mesh_of(ann, "public").policy.may_ask(WIDGET.path)
-    assert not ann.node.prover.is_public(WIDGET.path)
+    assert not ann.node.prover.needs_proof(FileKey(WIDGET, FileKind.ZIP))

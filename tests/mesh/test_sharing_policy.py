@@ -10,6 +10,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import FromModuleCache, FromPeer, FromUpstream, Pin, Source, SourceKind, SumdbProof
+from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 
 SECRET = ModuleVersion("corp.example/secret", "v1.0.0")
@@ -18,7 +19,7 @@ OTHER_PROOF = SumdbProof("sum.corp.example", 0, 1)
 
 
 def policy() -> SharingPolicy:
-    return SharingPolicy("sum.example.org", lambda path: path.startswith("corp.example/"), is_public=True)
+    return SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), is_public=True)
 
 
 def stored(*evidence: object, module: ModuleVersion = WIDGET, kind: FileKind = FileKind.ZIP) -> StoredFile:

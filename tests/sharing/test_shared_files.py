@@ -20,6 +20,7 @@ from p2pmods.protocol.wire.sumdb_messages import NotHeld
 from p2pmods.sharing.shared_files import SharedFiles
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import FromUpstream, Source, SourceKind, SumdbProof
+from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ class Case:
             start=self.start,
         )
         fetcher: Any = SimpleNamespace(get_uncommitted=self.uncommitted.get, get_for_peer=self.fetch)
-        policy = SharingPolicy("sum.example.org", lambda path: path.startswith("corp.example/"), is_public=True)
+        policy = SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), is_public=True)
         manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None)  # Only private modules use it.
         return SharedFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 

@@ -13,6 +13,7 @@ from p2pmods.errors import PeerError
 from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.limits import SumdbLimits
+from tests.privacy import FixedPrivacy
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -61,9 +62,7 @@ class Cluster:
                 source=source,
                 nursery=nursery,
                 on_alarm=self.alarms.append,
-                peering=SumdbPeering(
-                    peers=partial(ClusterPeers, self, node_id), may_share_path=lambda path: path != private
-                ),
+                peering=SumdbPeering(peers=partial(ClusterPeers, self, node_id), privacy=FixedPrivacy(private or "")),
                 limits=self.limits,
             )
             yield self.nodes[node_id]

@@ -33,6 +33,7 @@ from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.sumdb_client.peer_source import incomplete_levels
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.trust.evidence import SumdbProof
+from tests.privacy import FixedPrivacy
 from tests.sumdb_client.cluster import Cluster
 from tests.sumdb_client.world import H1, LIMITS, TOML, LogSource, file_client, go_client
 
@@ -624,7 +625,7 @@ async def test_unresponsive_peer_times_out_and_is_banned(
             storage=SumdbStorage(data=tmp_path),
             source=LogSource(log, online=False),
             nursery=nursery,
-            peering=SumdbPeering(peers=lambda: unresponsive, may_share_path=lambda _: True),
+            peering=SumdbPeering(peers=lambda: unresponsive, privacy=FixedPrivacy()),
             limits=LIMITS,
         )
         started = trio.current_time()

@@ -18,6 +18,7 @@ from p2pmods.store.files.sumdb import SumdbFiles
 from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sumdb_client.peer_source import NoPeers
+from tests.privacy import FixedPrivacy
 from tests.sumdb_client.test_fork_detection import tiles_on_disk
 from tests.sumdb_client.world import LIMITS, TOML, LogSource
 
@@ -78,7 +79,7 @@ async def open_clients(data: Path, source: LogSource, **overrides: int) -> Async
             nursery=nursery,
             on_alarm=alarms.append,
             peers=NoPeers,
-            may_share_path=lambda _path: True,
+            privacy=FixedPrivacy(),
             limits=limits,
         )
         yield Clients(upstream, main, for_peers, memory_cache, alarms)

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.limits import UpstreamLimits
+from tests.privacy import FixedPrivacy
 
 if TYPE_CHECKING:
     from p2pmods.trust.evidence import Source
@@ -36,7 +36,11 @@ ZIP = b"PK\x03\x04" + random.Random(7).randbytes(300_000)
 def upstream(goproxy: str, client: ProxyClient, *, no_proxy: str = "", vcs: VersionControl | None = None) -> Upstream:
     """Return an `Upstream` for the given GOPROXY list."""
     return Upstream(
-        parse_goproxy(goproxy), no_proxy=Patterns(no_proxy), client=client, vcs=vcs, reachability=client.reachability
+        parse_goproxy(goproxy),
+        privacy=FixedPrivacy(no_proxy),
+        client=client,
+        vcs=vcs,
+        reachability=client.reachability,
     )
 
 

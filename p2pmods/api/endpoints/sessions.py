@@ -21,8 +21,6 @@ from p2pmods.store.free_space import using_reserved_space
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.limits import ApiLimits
     from p2pmods.api.sessions import Session, SessionRegistry
@@ -31,6 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.control.get_and_check import FileCommands
     from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.fetch.recent_projects import Projects
+    from p2pmods.gomod.patterns import PathMatcher
     from p2pmods.httpd.message import Request
     from p2pmods.reports.sessions import OpenedSession, ProgressReport, ProviderCounts, ServedReport, SessionReport
 
@@ -80,10 +79,10 @@ class SessionEndpoints:
         except (MalformedData, UnicodeError) as error:
             raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
         private = _parse_private_lists(body)
-        is_private = partial(self._privacy.is_private_for_client, client_lists=private)
+        private_paths = self._privacy.private_for_client(private)
         is_offline = body.get("offline") is True
         needs = await trio.to_thread.run_sync(project_files, pins, await parse_modules(body, "build")) if pins else []
-        client_env = _parse_client_env(body, is_private)
+        client_env = _parse_client_env(body, private_paths)
         if pins is not None and isinstance(body.get("project"), str):
             selected = await parse_modules(body, "selected")
             await trio.to_thread.run_sync(self._projects.record, body["project"], pins, selected)
@@ -105,7 +104,7 @@ class SessionEndpoints:
         if private:
             await trio.to_thread.run_sync(self._privacy.remember, private)
         url = f"{self._url}/{session.token}"
-        published = await self._commands.published_paths(is_private)
+        published = await self._commands.published_paths(private_paths)
         patterns = ",".join(filter(None, [self._swarms.patterns(), *published]))
         return {"token": session.token, "url": url, "offline": is_offline, "patterns": patterns}
 
@@ -122,7 +121,10 @@ class SessionEndpoints:
 
     async def _served(self, _request: Request, token: str) -> ServedReport:
         files = self._find(token).stats.served_files()
-        return {"files": files, "private": sorted({path for path, *_ in files if self._privacy.is_private(path)})}
+        return {
+            "files": files,
+            "private": sorted({path for path, *_ in files if not self._privacy.may_tell_peers(path)}),
+        }
 
     async def _close(self, request: Request, token: str) -> SessionReport:
         """Close the session and return its final report.
@@ -142,7 +144,7 @@ class SessionEndpoints:
         return await self._report(session, ended_at, providers)
 
     async def _report(self, session: Session, now: float, providers: ProviderCounts | None = None) -> SessionReport:
-        counts = await trio.to_thread.run_sync(session.stats.report, self._commands.is_public)
+        counts = await trio.to_thread.run_sync(session.stats.report, self._privacy)
         # The command needs to know if its files could not be stored even in the reserved disk space.
         if session.uses_reserve:
             with using_reserved_space():
@@ -163,10 +165,10 @@ def _parse_private_lists(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
     return lists
 
 
-def _parse_client_env(body: dict[str, Any], is_private: Callable[[str], bool]) -> ClientEnvironment | None:
+def _parse_client_env(body: dict[str, Any], private_paths: PathMatcher) -> ClientEnvironment | None:
     if body.get("environ") is None:
         return None  # Older commands never send one.
     try:
-        return ClientEnvironment(parse_environ(body["environ"]), is_private)
+        return ClientEnvironment(parse_environ(body["environ"]), private_paths)
     except ValueError as error:
         raise BadRequest(str(error)) from error

@@ -94,7 +94,7 @@ class _DirectoryState:
         return StoreCommands(
             store,
             LocalFiles(store, cache),
-            is_public=lambda path: config is None or not config.no_sumdb.matches(path),
+            privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: None if cache is None else store.module_cache_usage(),
             is_scanned=lambda: config is not None,

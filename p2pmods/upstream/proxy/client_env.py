@@ -22,7 +22,9 @@ from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.goauth import GoAuth
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
+
+    from p2pmods.gomod.patterns import PathMatcher
 
 MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
 
@@ -32,14 +34,14 @@ _numbers: Final = count(1)
 
 
 class ClientEnvironment:
-    """The environment of one client command. `is_private` reports whether the user has marked a module path private.
+    """The environment of one client command. `private_paths` matches the paths that are private for it.
 
     Instances compare by identity, because one client may have access to modules that another does not.
     """
 
-    def __init__(self, environ: Mapping[str, str], is_private: Callable[[str], bool]) -> None:
+    def __init__(self, environ: Mapping[str, str], private_paths: PathMatcher) -> None:
         self.environ = environ
-        self.is_private = is_private
+        self._private_paths = private_paths
         self.number = next(_numbers)
         # Separate circuit breakers, because this client's proxies or prompts may fail or hang while others work.
         self.reachability = HostReachability()
@@ -48,6 +50,10 @@ class ClientEnvironment:
 
     def __repr__(self) -> str:
         return f"<ClientEnvironment {self.number}>"  # never reveal the variables
+
+    def applies_to(self, path: str) -> bool:
+        """Return whether this environment is used to download `path`, which the client must have marked private."""
+        return self._private_paths.matches(path)
 
     @cached_property
     def goauth(self) -> GoAuth:

@@ -20,6 +20,7 @@ from p2pmods.protocol.directory.messages import MAX_REPLICATE_FILES, AdvertAck, 
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
 from p2pmods.protocol.identity.key import node_id
 from tests.mesh.world import KEYS, SWARM
+from tests.privacy import FixedPrivacy
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -57,7 +58,7 @@ class ReplicationHarness:
         self.rendezvous = Rendezvous([ANN, BOB, EVE, DAN, FAY])
         links: Any = SimpleNamespace(node_id=ANN, host=self.hosts.get, request=self._request)
         own_record: Any = self.own_record
-        policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=self.is_public)
+        policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=self.is_public)
         self.replication = Replication(
             SWARM, links, own_record, self.rendezvous, lambda host: host == LAN, policy, self.limits
         )

@@ -50,6 +50,7 @@ from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from tests.mesh.world import KEYS, SWARM
+from tests.privacy import FixedPrivacy
 
 if TYPE_CHECKING:
     from trio.testing import MockClock
@@ -120,7 +121,7 @@ class DirectoryHarness:
     def __init__(self, directors: tuple[str, ...] = (ANN,), limits: DirectoryLimits | None = None) -> None:
         self.links = FakeLinks()
         self.stops: list[tuple[str, Stop]] = []
-        self.policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=False)
+        self.policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=False)
         rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1), limits=DirectoryLimits())
         self.table, self.rendezvous = holdings.table, rendezvous
         home = LeaseHome(

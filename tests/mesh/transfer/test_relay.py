@@ -31,6 +31,7 @@ from p2pmods.upstream.sink import BytesSink
 from tests.mesh.fakes import open_gate
 from tests.mesh.hostile_peer import digest, sending
 from tests.mesh.world import KEYS
+from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ class RelayHarness:
     failure: PeerError | None = None
 
     def __post_init__(self) -> None:
-        policy = SharingPolicy("sum.example.org", lambda path: path.startswith(self.private), is_public=True)
+        policy = SharingPolicy("sum.example.org", FixedPrivacy(self.private), is_public=True)
         peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
         sender: Any = SimpleNamespace(send_file=self._upload, send_by_hash=self._upload)
         links: Any = SimpleNamespace(

@@ -21,6 +21,7 @@ from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import IN_PIECES, ZIP, FileHead, GetFile
 from tests.mesh.fakes import InMemory, open_gate
 from tests.mesh.world import KEYS
+from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -101,7 +102,7 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
     sender = FileSender(
         IncomingFiles(),
         peer_files,  # type: ignore[arg-type]
-        SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
+        SharingPolicy("sum.example.org", FixedPrivacy(), is_public=True),
         cap,  # type: ignore[arg-type]
         lambda *upload: uploads.append(upload),
         limits=UploadLimits(),
@@ -122,7 +123,7 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
     sender = FileSender(
         IncomingFiles(),
         None,  # type: ignore[arg-type]
-        SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
+        SharingPolicy("sum.example.org", FixedPrivacy(), is_public=True),
         UploadRateLimiter(None),
         lambda *_upload: None,
         limits=UploadLimits(),

@@ -8,19 +8,21 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, select_addresses
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate, is_internet_address, is_open_to_swarm
 from p2pmods.trust.evidence import Pin, SumdbProof
 from p2pmods.trust.file_verification import ExpectedHash
+from tests.privacy import FixedPrivacy
 
 DATABASE, PATH, H1 = "sum.example.org", "example.org/a", "h1:a"
 PUBLIC, INTERNAL = "public", "inside"
 RECORD = ExpectedHash(H1, SumdbProof(DATABASE, 0, 1))
 
 
-def new_gate(private: list[str] | None = None) -> StreamingGate:
-    policy = SharingPolicy(DATABASE, lambda path: path in (private or []), is_public=False)
+def new_gate(privacy: FixedPrivacy | None = None) -> StreamingGate:
+    policy = SharingPolicy(DATABASE, privacy or FixedPrivacy(), is_public=False)
     return StreamingGate(PATH, policy, lambda server: server == PUBLIC)
 
 
@@ -78,15 +80,15 @@ def test_wrong_hash_closes_it() -> None:
 
 
 def test_private_pattern_closes_it_at_any_time() -> None:
-    private: list[str] = []
+    privacy = FixedPrivacy()
     gates = [
-        new_gate(private),
-        StreamingGate.for_verified_file(PATH, SharingPolicy(DATABASE, private.__contains__, is_public=True)),
+        new_gate(privacy),
+        StreamingGate.for_verified_file(PATH, SharingPolicy(DATABASE, privacy, is_public=True)),
     ]
     gates[0].comes_from([PUBLIC])
     gates[0].set_expected_hash(RECORD)
     assert all(gate.is_open for gate in gates)
-    private.append(PATH)
+    privacy.private = Patterns(PATH)
     assert not any(gate.is_open for gate in gates)
     assert all(gate.refusal for gate in gates)
 
@@ -130,7 +132,7 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
 def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, team: bool, public: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
     addresses = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
-    policies = [SharingPolicy("sum.example", lambda _: False, is_public=is_public) for is_public in (False, True)]
+    policies = [SharingPolicy("sum.example", FixedPrivacy(), is_public=is_public) for is_public in (False, True)]
     assert [is_open_to_swarm(server, addresses, policy) for policy in policies] == [team, public]
 
 

@@ -33,6 +33,7 @@ from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
 from tests.mesh.test_two_nodes import fetch_all, start_nodes
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
 from tests.polling import wait_until
+from tests.privacy import FixedPrivacy
 from tests.world import noise, zip_h1
 
 if TYPE_CHECKING:
@@ -343,7 +344,7 @@ async def test_new_private_pattern_applies_at_once(scene: Scene, monkeypatch: py
     half = len(scene.world.zips[module]) // 2
     async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
         await spy.wait_for_bytes(half)
-        monkeypatch.setattr(scene.mesh.policy, "_is_private", lambda path: path == module.path)
+        monkeypatch.setattr(scene.mesh.policy, "_privacy", FixedPrivacy(module.path))
     assert len(spy.whole) == half
     assert (await spy.released()).holding is None
     assert scene.mesh.store_advertiser.offered() == {}
@@ -357,7 +358,7 @@ async def test_private_zip_is_not_shared_while_it_is_stored(scene: Scene, monkey
     wanted = GetFile(module.path, module.version, ZIP, 0)
     assert (await scene.ann.file(module, "zip")).status_code == 200
     assert b"".join([piece async for piece in await scene.eve.ask(scene.ann, wanted)]) == scene.world.zips[module]
-    monkeypatch.setattr(scene.mesh.policy, "_is_private", lambda path: path == module.path)
+    monkeypatch.setattr(scene.mesh.policy, "_privacy", FixedPrivacy(module.path))
     with pytest.raises(PeerRefused):
         await scene.eve.ask(scene.ann, wanted)
 

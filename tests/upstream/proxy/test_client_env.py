@@ -35,7 +35,7 @@ posix = pytest.mark.posix("a script with a #! line")
 
 def make_client_env(**environ: str) -> ClientEnvironment:
     """Return a client environment in which `github.com/corp` is private."""
-    return ClientEnvironment({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp").matches)
+    return ClientEnvironment({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp"))
 
 
 async def resolve_nothing(host: str) -> list[str]:
@@ -93,7 +93,7 @@ async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl
 
 @posix
 async def test_private_module_may_be_on_an_internal_host(vcs: VersionControl) -> None:
-    with client_waits(client_env=ClientEnvironment({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
+    with client_waits(client_env=ClientEnvironment({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1"))):
         assert await vcs.versions("10.0.0.1/ours")
 
 

@@ -137,7 +137,7 @@ async def test_private_modules_use_the_credentials_of_the_client_environment(
     )
     upstreams = upstream(secure.url, node)
     for private in (WIDGET.path, "corp.example"):
-        client_env = ClientEnvironment({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
+        client_env = ClientEnvironment({**user.environ, "GOAUTH": goauth}, Patterns(private))
         with client_waits(client_env=client_env):
             await upstreams.fetch_file(MOD, BytesSink(), accept_any)
             await upstreams.fetch_list(WIDGET.path)
