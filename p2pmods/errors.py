@@ -6,11 +6,9 @@ text, such as an upstream's response or a name in a zip, must go through `printa
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
@@ -196,51 +194,6 @@ class StoreInUse(StoreError):
 
 class StoreChanged(StoreError):
     """A stored file has changed since it was verified. The caller should get it from the store again."""
-
-
-class Poisoned(P2pmodsError):
-    """Two authoritative hashes for `module` conflict, so none of its files are served until the user intervenes."""
-
-    def __init__(self, module: str, reason: str) -> None:
-        super().__init__(f"{module} is quarantined: {reason}")
-        self.module = module
-        self.reason = reason
-
-
-class Withdrawn(Poisoned):
-    """The upstream refuses `module`, so the node does not serve it either. `reason` quotes the upstream."""
-
-    def __init__(self, module: str, reason: str, *, is_malware: bool) -> None:
-        super().__init__(module, reason)
-        self.is_malware = is_malware
-        self.summary = f"the upstream has {'withdrawn' if is_malware else 'blocked'} {module}"
-        self.summary += " as malware" if is_malware else ""
-
-    def __str__(self) -> str:
-        return f"{self.summary}: {self.reason}"
-
-
-class Denied(Poisoned):
-    """The node's `deny` or `allow` rules refuse `module`. `reason` quotes the rule."""
-
-    def __init__(self, module: str, reason: str) -> None:
-        super().__init__(module, reason)
-        self.summary = f"{module} is denied"
-        self.advice = "use a version that the rules allow, or ask the proxy's operator to change them"
-
-    def __str__(self) -> str:
-        return f"{self.summary}: {self.reason}"
-
-
-class Tombstoned(P2pmodsError):
-    """The user removed `module` at the Unix time `at` and has not explicitly requested it since."""
-
-    def __init__(self, module: str, at: float) -> None:
-        day = datetime.fromtimestamp(at, UTC).date().isoformat()
-        super().__init__(f"{module} was blocked with `p2pmods rm` on {day}")
-        self.advice = f"unblock it with `{suggest(f'get {module}')}`"
-        self.module = module
-        self.at = at
 
 
 class WireError(P2pmodsError):

@@ -55,7 +55,7 @@ LAYERS = (
     ("protocol.wire",),
     ("protocol",),
     ("sumdb",),
-    ("config", "logs"),
+    ("config", "logs", "policy"),
     ("gocmd", "concurrency"),
     ("gomod", "version"),
     ("errors", "problems", "suggested_commands", "reports", "system", "util"),

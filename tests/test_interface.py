@@ -20,8 +20,8 @@ from p2pmods.config.settings import SETTINGS
 from p2pmods.control.importing import ImportOutcome
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FailureVerdict
+from p2pmods.policy.marks import MarkState
 from p2pmods.protocol.membership.table import MemberState
-from p2pmods.store.index.marks_refusals_alarms import MarkState
 from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.evidence import SourceKind

@@ -11,16 +11,16 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData, Withdrawn, printable
-from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES, MarkState
+from p2pmods.errors import MalformedData, printable
+from p2pmods.policy.marks import UPSTREAM_STATES, MarkState
 from p2pmods.sumdb.tlog import parse_tree
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.policy.marks import Mark
     from p2pmods.reports.alarms import AlarmFacts, AlarmReport, BuildResult, TreeHead
-    from p2pmods.store.index.marks_refusals_alarms import Mark
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm
 
@@ -250,7 +250,7 @@ def mark_alarm_id(mark: Mark) -> str:
 
 def describe_withdrawal(state: MarkState, module: str, projects: Sequence[str]) -> str:
     """Return one line that says what the upstream did, and which local projects are affected."""
-    summary = Withdrawn(printable(module, 500), "", is_malware=state is MarkState.MALWARE).summary
+    summary = state.summary(printable(module, 500))
     if not projects:
         return f"{summary}; no known project uses it"
     more = f" and {len(projects) - MAX_PROJECTS_NAMED} more" if len(projects) > MAX_PROJECTS_NAMED else ""

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
+    from p2pmods.policy.marks import Mark
     from p2pmods.protocol.buildcache import AttestationConflict
-    from p2pmods.store.index.marks_refusals_alarms import Mark
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import DatabaseAlarm
     from p2pmods.trust.evidence import Source, SumdbProof

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from p2pmods.errors import Denied, P2pmodsError, Poisoned, StoreError, Tombstoned, Withdrawn
+from p2pmods.errors import P2pmodsError, StoreError
 from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FetchResult
+from p2pmods.policy.marks import MarkState
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -132,12 +133,8 @@ def denied_zips(store: Store, keys: Iterable[FileKey]) -> dict[FileKey, DeniedVe
     """Return the zips among `keys` that the rules or the upstream refuse, which `p2pmods get` cannot change."""
     denied: dict[FileKey, DeniedVersion] = {}
     for key in (key for key in keys if key.kind is FileKind.ZIP):
-        try:
-            store.check_allowed(key)
-        except (Denied, Withdrawn) as error:
-            denied[key] = {"module": key.module.path, "version": key.module.version, "reason": error.reason}
-        except (Poisoned, Tombstoned):
-            pass
+        if (mark := store.refusal(key)) and mark.state not in (MarkState.POISONED, MarkState.REMOVED):
+            denied[key] = {"module": key.module.path, "version": key.module.version, "reason": mark.reason}
     return denied
 
 

@@ -22,13 +22,12 @@ from p2pmods.control.publishing import NotPublishable, VersionConflict
 from p2pmods.errors import (
     MalformedData,
     NotFound,
-    Poisoned,
     SourceError,
     StoreError,
     SumdbError,
-    Tombstoned,
     ZipRefused,
 )
+from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
@@ -147,7 +146,7 @@ class Importer:
         """Verify the checksum records that the directory has so far, and return what else it must contain."""
         database = DirectorySumdb(job.directory.as_uri())
         log = RemoteLog(self._sumdb.name, database)
-        missing = [key for key in keys if not self._refusal(key) and not self._is_held(key)]
+        missing = [key for key in keys if not self._refusal(key) and not final_file_nowait(self._store, key)]
         for module in {key.module for key in missing if self._prover.needs_proof(key)}:
             with suppress(SourceError, SumdbError):
                 await self._sumdb.prove_from(module, log)
@@ -183,7 +182,7 @@ class Importer:
     ) -> list[ImportResult]:
         refused = [result for key in keys if (result := self._refusal(key))]
         keys = [key for key in keys if all(key != result.key for result in refused)]
-        missing = [key for key in keys if not self._is_held(key)]
+        missing = [key for key in keys if not final_file_nowait(self._store, key)]
         if await self._may_publish(job, module, keys):
             return refused + await self._publish(job, module, keys)
         if any(map(self._prover.needs_proof, missing)):
@@ -200,11 +199,8 @@ class Importer:
 
     def _refusal(self, key: FileKey) -> ImportResult | None:
         """Return the result for a blocked file. A denied version's metadata is not blocked, only its zip."""
-        try:
-            self._store.check_allowed(key)
-        except (Poisoned, Tombstoned) as error:
-            return ImportResult(key, ImportOutcome.REFUSED, reason=str(error))
-        return None
+        mark = self._store.refusal(key)
+        return None if mark is None else ImportResult(key, ImportOutcome.REFUSED, reason=str(mark))
 
     async def _may_publish(self, job: ImportJob, module: ModuleVersion, keys: list[FileKey]) -> bool:
         """Report whether this is a complete private version that only the user's trust can admit."""
@@ -242,14 +238,6 @@ class Importer:
         """
         mod = FileKey(module, FileKind.MOD)
         return self._write_behind.get(mod) is not None or bool(self._store.indexed_copies(mod))
-
-    def _is_held(self, key: FileKey) -> bool:
-        """Report whether the store has the file and it needs no further verification."""
-        try:
-            held = self._store.get_nowait(key)
-        except (trio.WouldBlock, Poisoned, Tombstoned):
-            return False
-        return held is not None and (held.proven or key.kind is FileKind.INFO)
 
     async def _import_file(self, job: ImportJob, key: FileKey) -> ImportResult:
         spool = Spool(self._store.temp)

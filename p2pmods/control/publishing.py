@@ -16,10 +16,8 @@ from p2pmods.errors import (
     HashMismatch,
     NotFound,
     P2pmodsError,
-    Poisoned,
     SourceError,
     SumdbError,
-    Tombstoned,
     Unavailable,
     ZipRefused,
 )
@@ -31,6 +29,7 @@ from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.zipcheck import module_of_zip
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.ingest.private_module_verifier import mod_h1_from_zip, open_content, read_go_mod
+from p2pmods.policy.marks import MarkState, VersionRefused
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.file_verification import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
 from p2pmods.trust.manifest import Manifest
@@ -192,9 +191,9 @@ class Publisher:
         try:
             self._store.check_allowed(key.module)
             held = await self._fetcher.get(key, cached_only=True)
-        except Poisoned as error:
-            raise VersionConflict(str(error)) from error
-        except Tombstoned:
+        except VersionRefused as error:
+            if error.mark.state is not MarkState.REMOVED:
+                raise VersionConflict(str(error)) from error
             return await trio.to_thread.run_sync(self._is_in_module_cache, verified)
         except FetchFailed as failure:
             if failure.verdict is FailureVerdict.REFUSED:

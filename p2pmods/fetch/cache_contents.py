@@ -6,14 +6,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.errors import Poisoned, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.types import StoredFile, Usage
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
+    from p2pmods.policy.marks import Mark
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
@@ -41,6 +42,21 @@ class LocalFiles:
         return {
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
         }
+
+    def refusal(self, subject: ModuleVersion | FileKey) -> Mark | None:
+        """Return why a version, or one of its files, may not be used, or None if it may."""
+        return self._store.refusal(subject)
+
+    def refused_versions(self, path: str) -> set[str]:
+        """Return the versions of the module `path` that this machine has or had, but may not use. Blocks."""
+        if not self._store.policy.covers(path):
+            return set()
+        cached = [] if self._module_cache is None else self._module_cache.versions(path)
+        versions = {
+            *self._store.policy.versions(path),
+            *(held.version for held in (*self._store.versions(path), *cached)),
+        }
+        return {version for version in versions if self.refusal(ModuleVersion(path, version))}
 
     def version_kinds(self, module: ModuleVersion) -> set[FileKind]:
         """Return the kinds of file cached for one version. The cost does not grow with the number of versions."""
@@ -82,7 +98,7 @@ def final_file_nowait(store: Store, key: FileKey) -> StoredFile | None:
     """
     try:
         stored = store.get_nowait(key)
-    except (trio.WouldBlock, Poisoned, Tombstoned):
+    except (trio.WouldBlock, VersionRefused):
         return None
     return stored if stored is not None and (stored.proven or key.kind is FileKind.INFO) else None
 

@@ -39,23 +39,18 @@ from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiting_clients import has_waiting_client
 from p2pmods.errors import (
-    Denied,
     P2pmodsError,
-    Poisoned,
-    Refused,
     SourceError,
     StoreChanged,
     StoreError,
-    Tombstoned,
     Unavailable,
-    Withdrawn,
 )
 from p2pmods.fetch.peers.by_hash import download_by_hash
 from p2pmods.fetch.sources import Search, Sources, synthesized_info
-from p2pmods.fetch.withdrawals import denied_failure
+from p2pmods.fetch.withdrawals import refused_failure
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
-from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES
+from p2pmods.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal
@@ -129,17 +124,6 @@ def _source(
     return Attempt(call, head_start, final_errors=PolicyRefusal)
 
 
-def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
-    """Return the error for a file that the store has marked as poisoned, withdrawn, denied or blocked."""
-    if isinstance(error, Denied):
-        return denied_failure(str(key), error)
-    if not isinstance(error, Withdrawn):
-        advice = error.advice if isinstance(error, Tombstoned) else f"run `{suggest('alarms')}` for details"
-        return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("cache", str(error))], str(error), advice)
-    advice = f"use another version, and run `{suggest('alarms')}` to list the affected projects"
-    return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("upstream", error.reason)], error.summary, advice)
-
-
 class Fetcher:
     """Gets the immutable files (`.info`, `.mod` and zip) of module versions from the store or from `sources`."""
 
@@ -182,8 +166,8 @@ class Fetcher:
             result = await self._find(key, cached_only=cached_only, h1=h1)
             if not cached_only:
                 await self._policy_check.enforce(result)
-        except (Poisoned, Tombstoned) as error:
-            raise _not_allowed(key, error) from error
+        except VersionRefused as error:
+            raise refused_failure(str(key), error.mark) from error
         return result
 
     async def _bypass_withdrawal(self, key: FileKey) -> FetchResult | None:
@@ -272,7 +256,7 @@ class Fetcher:
         if pending is not None:
             return pending
         cached = None
-        with suppress(StoreError, Poisoned, Tombstoned):
+        with suppress(StoreError, VersionRefused):
             stored = await self._store.get(key)
             body = None if stored is None else self._ingester.from_store(stored).body
             if stored is not None and body is not None:

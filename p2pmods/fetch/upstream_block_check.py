@@ -20,8 +20,8 @@ import trio
 
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.waiting_clients import has_waiting_client
-from p2pmods.errors import Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.blocked_versions import Availability
 from p2pmods.upstream.errors import PolicyRefusal
@@ -101,8 +101,7 @@ class PolicyCheck:
     async def enforce(self, result: FetchResult) -> None:
         """Wait for the verdict on a zip that is about to be served.
 
-        Raises Poisoned or Tombstoned if the version may not be served, and their subclass Withdrawn if the upstream
-        is the reason.
+        Raises VersionRefused if the version may not be served.
         """
         key = result.key
         if key.kind is FileKind.ZIP and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
@@ -110,12 +109,10 @@ class PolicyCheck:
             is_probed = key.module in self._probes
             if has_waiting_client() and (is_probed or self.needs_probe(key)):
                 await self._wait(key.module)
-            try:
-                self._store.check_allowed(key)
-            except Withdrawn:
-                if result.provider:
+            if (mark := self._store.refusal(key)) is not None:
+                if result.provider and mark.state in UPSTREAM_STATES:
                     self._withdrawals.report(key.module, {result.provider})
-                raise
+                raise VersionRefused(mark)
 
     async def retry_refused(self, module: ModuleVersion) -> None:
         """Ask the upstream again about a version that it has refused, and reinstate it if that has changed."""

@@ -9,7 +9,7 @@ directly) can deliver. If the highest version that it has ever seen is not among
 that names both that version and the newest available one. With a shortened list, `go get x@latest` would silently
 downgrade.
 
-Lists and `@latest` include only the versions that the `deny` and `allow` rules permit and that are old enough for the
+Lists and `@latest` include only the versions that may be used (see `Marks.unlisted`) and that are old enough for the
 `cooldown` setting. If the rules leave no version, the request is refused, so that `go` shows the reason and does not
 try the next proxy. That happens only for a path that has versions, because `go` also requests the lists of paths that
 turn out to be packages, and a refusal of those would end its search.
@@ -29,10 +29,10 @@ import trio
 
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
-from p2pmods.errors import Denied, InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
 from p2pmods.fetch.cache_contents import complete_versions
 from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
-from p2pmods.fetch.withdrawals import denied_failure
+from p2pmods.fetch.withdrawals import refused_failure
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
@@ -41,13 +41,14 @@ from p2pmods.gomod.version_list import latest as latest_of
 from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
 from p2pmods.gomod.zipdirectory import read_directory
 from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import Unresponsive
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable
+    from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
@@ -92,8 +93,8 @@ class _Deliverable:
     is_newest_cached: bool
     # The `@v/list` response for `versions`.
     list: bytes
-    # The versions that the rules deny, which all other fields leave out, each with the reason.
-    denied: dict[str, str]
+    # The versions that may not be used, which all other fields leave out.
+    denied: dict[str, Mark]
 
 
 class VersionLists:
@@ -280,14 +281,14 @@ class VersionLists:
         return await bucket.versions(path, is_last_resort=is_outage)
 
     async def _apply_rules(self, path: str, query_key: str, body: bytes) -> bytes:
-        """Return the response without the versions that the rules deny. Raises FetchFailed if none is left."""
-        if not self._store.rules.covers(path):
+        """Return the response without the versions that may not be used. Raises FetchFailed if none is left."""
+        if not self._store.policy.covers(path):
             return body
         if query_key != _LIST:
-            denied = self._denied(path, [parse_info(body).version])
+            denied = self._store.policy.unlisted(path, [parse_info(body).version])
             return await self._resolve_again(path, query_key, denied) if denied else body
         lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
-        denied = await trio.to_thread.run_sync(self._denied, path, lines)
+        denied = await trio.to_thread.run_sync(self._store.policy.unlisted, path, lines)
         if not denied:
             return body
         visible = await self._cooldown.without(path, list(lines), denied)
@@ -295,7 +296,7 @@ class VersionLists:
             raise self._all_denied(path, query_key, denied)
         return "".join(f"{lines[version]}\n" for version in visible).encode()
 
-    async def _resolve_again(self, path: str, query_key: str, denied: dict[str, str]) -> bytes:
+    async def _resolve_again(self, path: str, query_key: str, denied: dict[str, Mark]) -> bytes:
         """Answer a query from the allowed versions, because the upstream chose a `denied` one. Raises FetchFailed."""
         if query_key != _LATEST and not is_list_query(query_key):  # A branch or a commit has no alternative.
             raise self._all_denied(path, query_key, denied)
@@ -311,19 +312,13 @@ class VersionLists:
         assert result.body is not None
         return result.body
 
-    def _denied(self, path: str, versions: Iterable[str]) -> dict[str, str]:
-        """Return those of `versions` that the rules deny, each with the reason."""
-        rules = self._store.rules
-        if not rules.covers(path):
-            return {}
-        return {version: reason for version in versions if (reason := rules.denial(ModuleVersion(path, version)))}
-
-    def _all_denied(self, path: str, query_key: str, denied: dict[str, str]) -> FetchFailed:
+    def _all_denied(self, path: str, query_key: str, denied: dict[str, Mark]) -> FetchFailed:
         """Return the error for a request to which only the `denied` versions would be an answer."""
         newest = latest_of(denied)
         assert newest is not None
-        subject = f"every available version of {path}" if query_key == _LIST else f"{path}@{newest}"
-        return denied_failure(_name(path, query_key), Denied(subject, denied[newest]))
+        is_all_denied = query_key == _LIST and all(mark.state is MarkState.DENIED for mark in denied.values())
+        subject = f"every available version of {path}" if is_all_denied else ""
+        return refused_failure(_name(path, query_key), denied[newest], subject)
 
     async def _apply_cooldown(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that the cooldown hides. Raises AllTooYoung if none is left."""
@@ -408,8 +403,7 @@ class VersionLists:
         # A version counts as known even if only its go.mod is cached, because a build may already require it.
         highest_seen = self._store.highest_version(path)
         seen = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}
-        stored = self._store.versions(path) if self._store.rules.covers(path) else []  # `kinds` omits denied ones
-        denied = self._denied(path, seen.union(held.version for held in stored))
+        denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
         versions = {*cached, *peer_versions}.difference(hidden, denied)
         newest, known = latest_of(versions), seen.difference(hidden, denied)
         listed = format_list(versions)
@@ -423,7 +417,7 @@ class VersionLists:
         if saved is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         version = parse_info(saved.body).version
-        if denied := self._denied(path, [version]):
+        if denied := self._store.policy.unlisted(path, [version]):
             raise self._all_denied(path, query_key, denied)
         if version not in held:
             hint = f"{_strip_prefix(query_key)} last resolved to {version}, which is not cached"

@@ -14,7 +14,7 @@ import trio
 from p2pmods.errors import Refused, StoreError
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
-from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES, MarkState
+from p2pmods.policy.marks import UPSTREAM_STATES, MarkState
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import MalwareRefusal
 
@@ -22,20 +22,23 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.alarms.raising import Alarms
-    from p2pmods.errors import Denied
     from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.write_behind import WriteBehind
-    from p2pmods.store.index.marks_refusals_alarms import Mark
+    from p2pmods.policy.marks import Mark
     from p2pmods.store.store import Store
     from p2pmods.upstream.errors import PolicyRefusal
 
 log = structlog.get_logger()
 
 
-def denied_failure(name: str, error: Denied) -> FetchFailed:
-    """Return the failure of the request `name`, which the node's own rules refuse."""
-    return FetchFailed(name, FailureVerdict.REFUSED, [Refused("reason", error.reason)], error.summary, error.advice)
+def refused_failure(name: str, mark: Mark, subject: str = "") -> FetchFailed:
+    """Return the failure of the request `name`, which `mark` refuses. `subject` replaces the version's name."""
+    summary = mark.state.summary(subject or mark.module, mark.at)
+    cause = Refused("upstream" if mark.state in UPSTREAM_STATES else "reason", mark.reason or summary)
+    failure = FetchFailed(name, FailureVerdict.REFUSED, [cause], summary, mark.advice)
+    failure.mark = mark
+    return failure
 
 
 class Withdrawals:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.gomod.module import FileKey
+    from p2pmods.policy.marks import Mark
     from p2pmods.trust.evidence import Delta, SourceKind
 
 MAX_ERROR_LINES: Final = 8  # Lines of a text/plain error that the `go` command prints (see cmd/go/internal/web).
@@ -63,6 +64,8 @@ class FetchFailed(P2pmodsError):
     failure better than those errors do. `advice` tells the user what to do: it is an imperative without the `hint: `
     prefix, and defaults to the first advice from a source.
     """
+
+    mark: Mark | None = None  # set if the version may not be used
 
     def __init__(
         self, name: str, verdict: FailureVerdict, tried: Sequence[SourceError], summary: str = "", advice: str = ""

@@ -40,12 +40,10 @@ from p2pmods.errors import (
     MalformedData,
     PeerError,
     PeerTimeout,
-    Poisoned,
     Refused,
     SourceError,
     StoreError,
     SumdbError,
-    Tombstoned,
     Unavailable,
     ZipRefused,
     ZipTooLarge,
@@ -56,6 +54,7 @@ from p2pmods.gomod.paths import is_toolchain
 from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.ingest.spool import Spool
 from p2pmods.ingest.write_behind import result_from
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
 from p2pmods.suggested_commands import suggest
@@ -290,7 +289,7 @@ class Ingester:
             stored = await self._store.get(verified.key)
             if stored is not None and stored.sha256 == verified.file.sha256:
                 return self.from_store(stored, verified.source.kind)
-        except (Poisoned, Tombstoned) as error:
+        except VersionRefused as error:
             raise Refused("cache", str(error)) from error
         except StoreError as error:
             raise Unavailable("cache", str(error)) from error

@@ -29,16 +29,15 @@ from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.errors import (
     NotFound,
     PeerError,
-    Poisoned,
     Refused,
     SourceError,
     StoreError,
     SumdbError,
-    Tombstoned,
     describe_error,
 )
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SumdbProof
 from p2pmods.trust.file_verification import ExpectedHash
@@ -280,7 +279,7 @@ class Prover:
         if pinned.h1 == expected.h1:
             if self._store.pinned.is_expendable(pinned.path):
                 return False  # It was fetched for peers, which must not choose what enters the store.
-            with suppress(Poisoned, Tombstoned):
+            with suppress(VersionRefused):
                 self._store.promote_pinned(pinned, expected)
             return True
         if self._unproven_deliveries.get(pinned.key):

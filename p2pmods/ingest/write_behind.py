@@ -31,8 +31,9 @@ import trio
 
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.supervision import error_boundary, log_internal_error
-from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, describe_error
+from p2pmods.errors import HashMismatch, StoreError, describe_error
 from p2pmods.ingest.fetch_result import FetchResult
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.datadir.fs import SharedDescriptor
 from p2pmods.store.files.temp import TempFile
 from p2pmods.system.files import open_file
@@ -253,7 +254,7 @@ class WriteBehind:
                 error = callback_error
         if isinstance(error, StoreError):
             self.record_unstored(verified.key, str(error))
-        elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
+        elif isinstance(error, (HashMismatch, VersionRefused)):
             log.warning("served a file but the cache rejected it", file=str(verified.key), error=str(error))
         elif error is not None:
             log_internal_error("a cache write", error, file=str(verified.key))

@@ -18,10 +18,11 @@ import structlog
 import trio
 
 from p2pmods.bucket.layout import file_key, list_key, versions_prefix
-from p2pmods.errors import MalformedData, Poisoned, StoreChanged, Tombstoned
+from p2pmods.errors import MalformedData, StoreChanged
 from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.gomod.version_list import MAX_LINES, MAX_LIST, format_list
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.sharing.bucket_checksums import read_or_empty
 from p2pmods.store.datadir.layout import parse_names
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -196,7 +197,7 @@ class FileUploader:
         try:
             return os.fdopen(self._store.open_file(file), "rb")
         except StoreChanged:
-            with suppress(Poisoned, Tombstoned):
+            with suppress(VersionRefused):
                 await self._store.get(file.key)
             raise
 

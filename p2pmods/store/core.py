@@ -21,7 +21,7 @@ from p2pmods.store.index.audit import AuditLog
 from p2pmods.store.index.counters import TrafficCounters
 from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
-from p2pmods.store.index.marks_refusals_alarms import Mark, Marks, SideTables
+from p2pmods.store.index.marks_refusals_alarms import SavedMarks, SideTables
 from p2pmods.store.index.version_lists import UpstreamLists
 from p2pmods.trust.manifest import ANY_SIGNER
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
+    from p2pmods.policy.marks import Mark
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.limits import StoreLimits
     from p2pmods.store.types import StoredFile
@@ -60,7 +61,7 @@ class StoreCore:
         self.upstream_lists: Final = UpstreamLists(self.database, limits.max_saved_responses)
         self.side_tables: Final = SideTables(self.database, limits)
         try:
-            self.marks: Final = Marks(self.database)
+            self.marks: Final = SavedMarks(self.database)
             self.counters: Final = TrafficCounters(self.database)
         except BaseException:
             self.database.close()

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.store.datadir import fs
-from p2pmods.store.index.marks_refusals_alarms import Mark, MarkState
 from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 

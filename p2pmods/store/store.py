@@ -20,8 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.errors import HashMismatch, MalformedData, Poisoned, StoreChanged, StoreError, ZipRefused
+from p2pmods.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.store.commit import Committer, Content
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
@@ -35,7 +36,6 @@ from p2pmods.store.files.temp import TempFile
 from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.bucket_queue import BucketQueue
-from p2pmods.store.index.marks_refusals_alarms import Mark, MarkState
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.config.rules import Rules
+    from p2pmods.policy.marks import Marks
     from p2pmods.store.datadir.lifecycle import Lock
     from p2pmods.store.index.audit import AuditLog
     from p2pmods.store.index.database import Row
@@ -189,6 +190,11 @@ class Store:
         return self._core.generation
 
     @property
+    def policy(self) -> Marks:
+        """The marks and rules, which decide whether a version may be used."""
+        return self._core.marks
+
+    @property
     def rules(self) -> Rules:
         """The `deny` and `allow` rules that are in effect. The versions that they deny count as marked."""
         return self._core.marks.rules()
@@ -212,8 +218,8 @@ class Store:
         """Return the file if its status is unchanged since it was last verified.
 
         Returns None if it is not in the store, is a synthesized `.info`, or the index cannot be read. Raises
-        trio.WouldBlock if the file must be verified first, in which case the caller should use `get`. Raises Poisoned
-        or Tombstoned if it must not be served.
+        trio.WouldBlock if the file must be verified first, in which case the caller should use `get`. Raises
+        VersionRefused if it must not be served.
         """
         self._core.marks.check(key)
         try:
@@ -238,7 +244,7 @@ class Store:
         """Return the file, verifying it again in a worker thread if its status has changed.
 
         Returns None, without a trio checkpoint, when `get_nowait` would. Also returns None if the file turns out to
-        be gone or corrupt, or if a disk failure prevents the check. Raises Poisoned or Tombstoned if it must not be
+        be gone or corrupt, or if a disk failure prevents the check. Raises VersionRefused if it must not be
         served.
         """
         try:
@@ -391,7 +397,7 @@ class Store:
         all of its files and then call `lift_tombstone`.
 
         Raises StoreError (for example if the disk is full, leaving nothing behind), HashMismatch if `content` is not
-        what was verified, Poisoned or Tombstoned.
+        what was verified, VersionRefused.
         """
         return self._committer.commit(verified, content)
 
@@ -399,7 +405,7 @@ class Store:
         """Move a pinned file into the store, now that `expected` makes it valid for every client. Blocks.
 
         A file that is corrupt or does not match `expected` is recorded as refused and deleted instead. Raises
-        StoreError, Poisoned or Tombstoned.
+        StoreError, VersionRefused.
         """
         try:
             checked, _ = self.pinned.check(pinned_file.key, pinned_file.path)
@@ -540,8 +546,12 @@ class Store:
         """Remove a mark that `withdraw` set. Blocks briefly. Raises StoreError."""
         self._withdrawer.lift(mark.module, mark.state)
 
+    def refusal(self, subject: ModuleVersion | FileKey) -> Mark | None:
+        """Return why a version, or one of its files, may not be used from any source, or None if it may."""
+        return self._core.marks.refusal(subject)
+
     def check_allowed(self, subject: ModuleVersion | FileKey) -> None:
-        """Raise Poisoned or Tombstoned if `subject` must not be served, even from the module cache."""
+        """Raise VersionRefused if `subject` must not be served, even from the module cache."""
         self._core.marks.check(subject)
 
     def marks(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
@@ -618,7 +628,7 @@ class Store:
             return list(alarms)
         by_id = {alarm.id: alarm for alarm in alarms}
         for mark in poisoned:
-            text = str(Poisoned(str(mark.module), mark.reason))
+            text = str(mark)
             alarm = Alarm(f"poisoned:{mark.module}", mark.at, text, None, acknowledged=False)
             by_id[alarm.id] = alarm
         return sorted(by_id.values(), key=lambda alarm: (alarm.since, alarm.id))

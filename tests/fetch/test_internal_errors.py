@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import StoreError, Tombstoned
+from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.ingest.limits import CommitLimits
 from p2pmods.ingest.write_behind import WriteBehind
+from p2pmods.policy.marks import Mark, MarkState, VersionRefused
 from p2pmods.store.index.database import Database
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
@@ -134,7 +135,7 @@ async def test_module_removed_during_import_from_the_module_cache_is_refused(
             nonlocal lookups
             lookups += 1
             if lookups == 2:
-                raise Tombstoned(str(key.module), 0.0)
+                raise VersionRefused(Mark(key.module, MarkState.REMOVED, "", "", 0.0))
             return await real_get(key)
 
         monkeypatch.setattr(store, "get", get)

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import HashMismatch, Poisoned, StoreChanged, StoreError, Tombstoned
+from p2pmods.errors import HashMismatch, StoreChanged, StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store import corruption_checks
 from p2pmods.store.commit import MAX_EVIDENCE
 from p2pmods.store.datadir import fs
@@ -335,16 +336,16 @@ async def test_removed_module_stays_blocked_until_allowed(store: Store, data: Pa
     put_all(store)
     report = store.remove(WIDGET)
     assert (report.files, report.bytes > 0) == (3, True)
-    with pytest.raises(Tombstoned, match="p2pmods rm") as caught:
+    with pytest.raises(VersionRefused, match="p2pmods rm") as caught:
         await store.get(key("zip"))
-    assert f"p2pmods get {WIDGET}" in caught.value.advice
-    with pytest.raises(Tombstoned):
+    assert f"p2pmods get {WIDGET}" in caught.value.mark.advice
+    with pytest.raises(VersionRefused, match="p2pmods rm"):
         put(store, key("zip"))
-    with pytest.raises(Tombstoned):
+    with pytest.raises(VersionRefused, match="p2pmods rm"):
         store.check_allowed(WIDGET)
     store.close()
     reopened = Store.open(data, limits=StoreLimits())
-    with pytest.raises(Tombstoned):
+    with pytest.raises(VersionRefused, match="p2pmods rm"):
         reopened.get_nowait(key("mod"))
     assert reopened.lift_tombstone(WIDGET)
     assert not reopened.lift_tombstone(WIDGET)
@@ -364,18 +365,18 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     store.poison(key("zip"), "the database says otherwise")
     assert store.generation > before
     for kind in FileKind:
-        with pytest.raises(Poisoned, match="the database says otherwise"):
+        with pytest.raises(VersionRefused, match="the database says otherwise"):
             await store.get(FileKey(WIDGET, kind))
         assert not (store.modules / FileKey(WIDGET, kind).url_path).exists()
     assert store.indexed_copies(key("mod")) == []
     assert store.unproven_due(10) == []
     store.remove(WIDGET)
     store.lift_tombstone(WIDGET)
-    with pytest.raises(Poisoned):
+    with pytest.raises(VersionRefused, match="quarantined"):
         put(store, key("mod"))
     store.close()
     reopened = Store.open(data, limits=StoreLimits())
-    with pytest.raises(Poisoned):
+    with pytest.raises(VersionRefused, match="quarantined"):
         reopened.get_nowait(key("mod"))
     assert reopened.unpoison(WIDGET)
     put(reopened, key("mod"))

@@ -15,15 +15,14 @@ import trio
 
 from p2pmods.errors import (
     PeerError,
-    Poisoned,
     Refused,
     SourceError,
     StoreChanged,
     StoreError,
-    Tombstoned,
     Unavailable,
 )
 from p2pmods.gomod.h1 import h1_digest
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
@@ -68,7 +67,7 @@ class LocalByHash:
 
     async def find(self, key: FileKey, h1: str) -> FetchResult | None:
         """Return the file with this hash from the store or Go's module cache, or None."""
-        with suppress(StoreError, Poisoned, Tombstoned):
+        with suppress(StoreError, VersionRefused):
             self._store.check_allowed(key)
             pending = self._uncommitted(key)
             if pending is not None and pending.h1 == h1:
@@ -88,7 +87,7 @@ class LocalByHash:
 
     def has(self, key: FileKey, h1: str) -> bool:
         """Return whether `find` would probably succeed, without reading a zip. Blocks briefly."""
-        with suppress(StoreError, Poisoned, Tombstoned):
+        with suppress(StoreError, VersionRefused):
             self._store.check_allowed(key)
             if self._store.pinned.has(key, h1) or any(held.h1 == h1 for held in self._store.indexed_copies(key)):
                 return True

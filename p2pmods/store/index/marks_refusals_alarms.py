@@ -2,59 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.rules import Rules
-from p2pmods.errors import Denied, Poisoned, Tombstoned, Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.marks import Mark, Marks, MarkState
 from p2pmods.store.index.database import CREATE_PINNED_TABLE, CorruptIndex, Database, row_checksum
 from p2pmods.store.types import Alarm, RefusedFile
 from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from p2pmods.store.limits import StoreLimits
 
 _REFUSALS: Final = "SELECT path, version, kind, source_kind, source_id, at, reason FROM refusals"
-
-
-class MarkState(StrEnum):
-    """The reason why a module version is not served."""
-
-    # The checksum database lists two hashes for it.
-    POISONED = "poisoned"
-    # The user removed it.
-    REMOVED = "removed"
-    MALWARE = "malware"  # The upstream has withdrawn it as malicious.
-    BLOCKED = "blocked"  # The upstream's policy refuses its zip.
-    DENIED = "denied"  # The node's own rules refuse its zip. This mark is derived from them, and is never saved.
-
-    @property
-    def kinds(self) -> tuple[FileKind, ...]:
-        """The kinds of files that are not served. A module graph may still need the go.mod of a blocked version."""
-        return (FileKind.ZIP,) if self in (MarkState.BLOCKED, MarkState.DENIED) else tuple(FileKind)
-
-
-UPSTREAM_STATES: Final = (MarkState.MALWARE, MarkState.BLOCKED)
-
-
-@dataclass(frozen=True, slots=True)
-class Mark:
-    """A record that `module` must not be served, in effect since the Unix time `at`.
-
-    `kind` is the FileKind value of the file that caused the mark, or "" for a removed version. `at` is 0 for a denied
-    version, because a rule has no date.
-    """
-
-    module: ModuleVersion
-    state: MarkState
-    kind: str
-    reason: str
-    at: float
 
 
 def put_mark(connection: sqlite3.Connection, mark: Mark) -> None:
@@ -63,59 +25,21 @@ def put_mark(connection: sqlite3.Connection, mark: Mark) -> None:
     connection.execute("INSERT OR REPLACE INTO marks VALUES (?, ?, ?, ?, ?, ?, ?)", (*values, row_checksum(*values)))
 
 
-class Marks:
-    """All marks, kept in memory because they are checked before anything is served.
-
-    The constructor reads them from the index and raises StoreError if that fails. `rules` returns the rules that are
-    in effect, and every version that they deny counts as marked.
-    """
+class SavedMarks(Marks):
+    """Marks that are saved in the index. The constructor reads them, and raises StoreError if that fails."""
 
     def __init__(self, database: Database) -> None:
-        no_rules = Rules()
-        self.rules: Callable[[], Rules] = lambda: no_rules
+        super().__init__(database.query(_read_marks))
         self._database = database
-        self._marks: dict[ModuleVersion, dict[MarkState, Mark]] = {}
-        for mark in database.query(_read_marks):
-            self._marks.setdefault(mark.module, {})[mark.state] = mark
-
-    def check(self, subject: ModuleVersion | FileKey, *, is_republish: bool = False) -> None:
-        """Raise Poisoned, Withdrawn, Denied or Tombstoned if `subject` must not be served from any source.
-
-        `is_republish` ignores a tombstone, because the user may have removed the version in order to publish it
-        again.
-        """
-        marks = {mark.state: mark for mark in self.lookup(subject)}
-        if mark := marks.get(MarkState.POISONED):
-            raise Poisoned(str(mark.module), mark.reason)
-        if mark := marks.get(MarkState.MALWARE) or marks.get(MarkState.BLOCKED):
-            raise Withdrawn(str(mark.module), mark.reason, is_malware=mark.state is MarkState.MALWARE)
-        if mark := marks.get(MarkState.DENIED):
-            raise Denied(str(mark.module), mark.reason)
-        if (mark := marks.get(MarkState.REMOVED)) and not is_republish:
-            raise Tombstoned(str(mark.module), mark.at)
-
-    def lookup(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
-        """Return all marks on a version, or the marks that apply to one of its files."""
-        module, kind = (subject, None) if isinstance(subject, ModuleVersion) else (subject.module, subject.kind)
-        marks = tuple(self._marks.get(module, {}).values())
-        if marks and kind is not None:
-            marks = tuple(mark for mark in marks if kind in mark.state.kinds)
-        if kind in (None, FileKind.ZIP) and (reason := self.rules().denial(module)) is not None:
-            marks += (Mark(module, MarkState.DENIED, FileKind.ZIP.value, reason, 0.0),)
-        return marks
-
-    def all(self) -> list[Mark]:
-        """Return every saved mark. The denied versions cannot be enumerated."""
-        return [mark for marks in self._marks.copy().values() for mark in marks.copy().values()]
 
     def add(self, mark: Mark) -> None:
         """Add a mark. If saving it raises StoreError, it still stays in effect until this process exits."""
-        self._marks.setdefault(mark.module, {})[mark.state] = mark
+        super().add(mark)
         self._database.write(lambda connection: put_mark(connection, mark))
 
     def lift(self, module: ModuleVersion, state: MarkState) -> bool:
         """Remove a mark. Return False if there was none. Raises StoreError."""
-        if state not in self._marks.get(module, {}):
+        if all(mark.state is not state for mark in self.lookup(module)):
             return False
         self._database.write(
             lambda connection: connection.execute(
@@ -123,8 +47,7 @@ class Marks:
                 (module.path, module.version, state.value),
             )
         )
-        del self._marks[module][state]
-        return True
+        return super().lift(module, state)
 
 
 def _read_marks(connection: sqlite3.Connection) -> list[Mark]:

@@ -17,7 +17,8 @@ import pytest
 import trio
 
 from p2pmods.config.publish_token import ensure_publish_token
-from p2pmods.errors import StoreError, Tombstoned
+from p2pmods.errors import StoreError
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.node_leases import NodeLease
 from p2pmods.store.index.database import application_id
@@ -285,7 +286,7 @@ def test_removal_persists_although_the_index_is_read_only(as_ordinary_user: Path
     store.close()
     (data / "index.sqlite").chmod(0o600)
     reopened = Store.open(data, limits=StoreLimits())
-    with pytest.raises(Tombstoned):
+    with pytest.raises(VersionRefused, match="p2pmods rm"):
         reopened.get_nowait(key("mod"))
     assert not list(reopened.pages())
     reopened.close()

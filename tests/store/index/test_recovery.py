@@ -13,8 +13,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from p2pmods.errors import Poisoned, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
@@ -83,9 +83,9 @@ async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
     unproven = await reopened.get(key("zip", UNPROVEN))
     assert unproven is not None
     assert not unproven.proven
-    with pytest.raises(Tombstoned):
+    with pytest.raises(VersionRefused, match="p2pmods rm"):
         reopened.get_nowait(key("mod", REMOVED))
-    with pytest.raises(Poisoned, match="conflicting hashes"):
+    with pytest.raises(VersionRefused, match="conflicting hashes"):
         reopened.get_nowait(key("mod", POISONED))
     assert [(alarm.id, alarm.evidence, alarm.acknowledged) for alarm in reopened.alarms()] == [
         (f"poisoned:{POISONED}", None, False),
@@ -197,9 +197,9 @@ async def assert_store_is_consistent(store: Store) -> None:
             with os.fdopen(store.open_file(stored), "rb") as stream:
                 assert stream.read() == content_of(file)
             assert stored.proven <= (module == WIDGET)
-    with pytest.raises(Tombstoned):
+    with pytest.raises(VersionRefused, match="p2pmods rm"):
         await store.get(key("mod", REMOVED))
-    with pytest.raises(Poisoned):
+    with pytest.raises(VersionRefused, match="quarantined"):
         await store.get(key("mod", POISONED))
     assert store.load_response(WIDGET.path, "list") in (None, SavedResponse(b"v1.2.3\n", UPSTREAM))
     assert store.highest_version(WIDGET.path) is None
@@ -262,7 +262,7 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     assert before is not None
     assert after is not None
     assert after.h1 == before.h1
-    with pytest.raises(Poisoned):
+    with pytest.raises(VersionRefused, match="quarantined"):
         reopened.get_nowait(key("mod", POISONED))
     assert reopened.load_response(WIDGET.path, "list") in (None, response)
     assert reopened.highest_version(WIDGET.path) in (None, "v1.2.3")
