@@ -10,8 +10,6 @@ No refusal here is a 404, because `go` would then send the module path, which ma
 from __future__ import annotations
 
 import binascii
-import math
-import time
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
@@ -21,9 +19,8 @@ from p2pmods.api.module_proxy_responses import NO_STORE
 from p2pmods.api.sessions import Access
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.config.tokens import API_TOKEN_NAME, PREFIX, hash_secret, read_tokens
-from p2pmods.errors import UserError
 from p2pmods.httpd.message import Response, text
-from p2pmods.system import file_watch
+from p2pmods.system.file_watch import Reloading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -69,21 +66,24 @@ class Authenticator:
     """
 
     def __init__(self, file: Path, audit: AuditLog, *, api_token: str | None, allow_anonymous: bool) -> None:
-        self._file = file
         self._audit = audit
         self._allow_anonymous = allow_anonymous
         self._api = {hash_secret(api_token): _access(API_TOKEN_NAME, "private")} if api_token else {}
-        self._watch = file_watch.FileWatch(file)
-        self._set_tokens(read_tokens(file))
-        self._problem = ""  # why the file cannot be read
-        self._retry_at = math.inf
+        self._file = Reloading(
+            [file],
+            lambda: read_tokens(file),
+            on_problem=lambda problem: log.warning(
+                "failed to reload the tokens file; rejecting all named tokens", reason=problem
+            ),
+        )
+        self._set_tokens(self._file.value)
         self._rejections = FailureLog("rejected a request with an invalid or revoked token")
 
     def find(self, secret: str) -> Access | None:
         """Return the access that `secret` grants. The lookup is by hash, so its timing reveals nothing useful."""
         self._reload()
         digest = hash_secret(secret)
-        return self._api.get(digest) or (None if self._problem else self._named.get(digest))
+        return self._api.get(digest) or (None if self._file.problem else self._named.get(digest))
 
     def access(self, headers: Headers, default: Access | None) -> Access | None:
         """Return the request's access, or None if it is refused.
@@ -100,26 +100,19 @@ class Authenticator:
         """Return the response to a request for which `access` returned None."""
         self._reload()
         if "authorization" not in headers:
-            if self._api and not (is_tls or self._named or self._problem):  # Clients use the token in the path.
+            if self._api and not (is_tls or self._named or self._file.problem):  # The token belongs in the path.
                 return text(404, "not found: missing or invalid token\nhint: set GOPROXY to http://HOST:PORT/TOKEN")
             return unauthorized(f"this server requires a token\n{NETRC_HINT}")
-        if self._problem and sent_secret(headers).startswith(PREFIX):
+        if self._file.problem and sent_secret(headers).startswith(PREFIX):
             message = "p2pmods: the server cannot read its tokens file\nhint: ask its operator to check the log"
             return text(503, message, [NO_STORE])
         self._rejections.failed("no such token", client=client)
         return unauthorized("the token is invalid or has been revoked\nhint: ask the server's operator for a new one")
 
     def _reload(self) -> None:
-        # A read may also fail for a passing reason, such as too many open files, so it is retried without a change.
-        if not self._watch.has_changed() and time.monotonic() < self._retry_at:
+        if not self._file.refresh():
             return
-        try:
-            tokens = read_tokens(self._file)
-        except UserError as error:
-            if str(error) != self._problem:
-                log.warning("failed to reload the tokens file; rejecting all named tokens", reason=str(error))
-            self._problem, self._retry_at = str(error), time.monotonic() + file_watch.CHECK_INTERVAL
-            return
+        tokens = self._file.value
         for event, changed in (
             ("token_removed", self._tokens.difference(tokens)),
             ("token_loaded", set(tokens) - self._tokens),
@@ -127,7 +120,6 @@ class Authenticator:
             for token in changed:
                 self._audit.token_changed(event, token.name, token.scope)
         self._set_tokens(tokens)
-        self._problem, self._retry_at = "", math.inf
         log.info("reloaded the tokens file", tokens=len(tokens))
 
     def _set_tokens(self, tokens: list[Token]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
@@ -12,7 +11,7 @@ from p2pmods.config.rules import Rules
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import RawValue, parse_raw_value, read_config_file, user_config_file
 from p2pmods.errors import UserError
-from p2pmods.system.file_watch import FileWatch
+from p2pmods.system.file_watch import Reloading
 
 if TYPE_CHECKING:
     from p2pmods.config.rules import Rule
@@ -32,8 +31,6 @@ class LiveRules:
     """
 
     def __init__(self, config: Config) -> None:
-        self._rules = Rules(config.deny, config.allow)
-        self._problem: str | None = None
         self._fixed: dict[str, tuple[Rule, ...]] = {
             key: getattr(config, key)
             for key in _KEYS
@@ -42,37 +39,33 @@ class LiveRules:
         self._files = [config.data / "config.toml"]  # in order of precedence, as in `sources.collect`
         with suppress(UserError):  # There is no home directory.
             self._files.append(user_config_file())
-        self._lock = threading.Lock()
-        self._watch = FileWatch(*self._files)
-        self._reload()  # The file may have changed since `config` was loaded.
+        self._rules = Rules(config.deny, config.allow)
+        self._file = Reloading(
+            self._files,
+            self._load,
+            fallback=self._rules,
+            on_problem=lambda problem: log.warning(
+                "failed to reload the rules; keeping the previous ones", error=problem.split("\n")[0]
+            ),
+        )
 
     def current(self) -> Rules:
         """Return the rules, after reloading them if the file has changed. The same rules are the same object."""
-        if self._watch.has_changed():
-            with self._lock:
-                self._reload()
+        self._file.refresh()
         return self._rules
 
     def report(self) -> RulesReport:
         """Return `rules` of `status --json`."""
-        rules = self.current()
-        return {"deny": len(rules.deny), "allow": len(rules.allow), "problem": self._problem}
+        rules, problem = self.current(), self._file.problem
+        problem = problem and f"failed to reload the rules, so the previous ones stay in effect: {problem}"
+        return {"deny": len(rules.deny), "allow": len(rules.allow), "problem": problem}
 
-    def _reload(self) -> None:
-        try:
-            deny, allow = self._read()
-        except UserError as error:
-            problem = f"failed to reload the rules, so the previous ones stay in effect: {error}"
-            if problem != self._problem:
-                log.warning("failed to reload the rules; keeping the previous ones", error=str(error).split("\n")[0])
-            self._problem = problem
-            return
+    def _load(self) -> Rules:
+        deny, allow = self._read()
         if (deny, allow) != (self._rules.deny, self._rules.allow):
             self._rules = Rules(deny, allow)
-        elif self._problem is None:
-            return
-        self._problem = None
-        log.info("reloaded the rules", deny=len(deny), allow=len(allow))
+            log.info("reloaded the rules", deny=len(deny), allow=len(allow))
+        return self._rules
 
     def _read(self) -> list[tuple[Rule, ...]]:
         """Return the `deny` and `allow` lists. Raises UserError."""

@@ -6,13 +6,14 @@ import ssl
 import stat
 import time
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import structlog
 from cryptography import x509
 
 from p2pmods.errors import UserError, describe_error, printable
-from p2pmods.system.file_watch import FileWatch
+from p2pmods.system.file_watch import Reloading
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -37,42 +38,40 @@ class ServerCertificate:
 
     def __init__(self, cert_file: Path, key_file: Path | None, clock: Callable[[], float] = time.monotonic) -> None:
         self._files = cert_file, key_file or cert_file
-        self._watch = FileWatch(*self._files, clock=clock)
-        self._context, self._expires_at = _load(*self._files)
-        self._problem: str | None = None  # why the last reload failed
+        self._loaded = Reloading(
+            self._files,
+            partial(_load, *self._files),
+            on_problem=lambda problem: log.warning(
+                "failed to reload the TLS certificate; keeping the previous one", reason=problem
+            ),
+            clock=clock,
+        )
         self._is_expiry_logged = False
         self._check_expiry()
 
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection."""
-        self._refresh()
-        return self._context
+        return self._current()[0]
 
     def expires_at(self) -> float:
         """Return the Unix time at which the certificate expires."""
-        self._refresh()
-        return self._expires_at
+        return self._current()[1]
 
-    def _refresh(self) -> None:
-        if self._watch.has_changed():
-            try:
-                self._context, self._expires_at = _load(*self._files)
-            except CertificateError as error:
-                if self._problem != str(error):
-                    log.warning("failed to reload the TLS certificate; keeping the previous one", reason=str(error))
-                self._problem = str(error)
-            else:
-                self._problem, self._is_expiry_logged = None, False
-                log.info("reloaded the TLS certificate", expires=format_time(self._expires_at))
+    def _current(self) -> tuple[ssl.SSLContext, float]:
+        if self._loaded.refresh():
+            self._is_expiry_logged = False
+            log.info("reloaded the TLS certificate", expires=format_time(self._loaded.value[1]))
         self._check_expiry()
+        return self._loaded.value
 
     def _check_expiry(self) -> None:
-        if not self._is_expiry_logged and time.time() > self._expires_at:
+        _, expires_at = self._loaded.value
+        if not self._is_expiry_logged and time.time() > expires_at:
             self._is_expiry_logged = True
             log.error(
                 "the TLS certificate has expired, so HTTPS clients will reject it",
                 file=str(self._files[0]),
-                expired=format_time(self._expires_at),
+                expired=format_time(expires_at),
                 hint="replace the file; the node reloads it without a restart",
             )
 

@@ -24,6 +24,7 @@ import trio
 from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.errors import describe_error, printable
 from p2pmods.store.datadir.fs import stream_regular
+from p2pmods.system.file_watch import Reloading
 from p2pmods.system.programs import look_path
 
 if TYPE_CHECKING:
@@ -77,21 +78,23 @@ def parse_netrc(text: str) -> dict[str, Headers]:
     return credentials
 
 
-def netrc_path(environ: Mapping[str, str], home: Path, *, windows: bool) -> Path:
-    """Return `$NETRC` if set, else `_netrc` (on Windows, if it exists) or `.netrc` in the home directory."""
+def netrc_paths(environ: Mapping[str, str], *, windows: bool = sys.platform == "win32") -> list[Path]:
+    """Return the places of the netrc file: `$NETRC` if set, else `_netrc` (on Windows) and `.netrc` at home."""
     if configured := environ.get("NETRC"):
-        return Path(configured)
-    legacy = home / "_netrc"
-    return legacy if windows and legacy.exists() else home / ".netrc"
-
-
-def read_netrc(path: Path) -> dict[str, Headers]:
-    """Parse the netrc file at `path`. Like the `go` command, treat an unreadable file as empty."""
+        return [Path(configured)]
     try:
-        with stream_regular(path) as file:
+        home = Path(environ.get("USERPROFILE" if windows else "HOME") or Path.home())
+    except RuntimeError:  # There is no home directory.
+        return []
+    return [home / "_netrc", home / ".netrc"] if windows else [home / ".netrc"]
+
+
+def read_netrc(paths: Sequence[Path]) -> dict[str, Headers]:
+    """Parse the first of these netrc files that exists. Raises OSError."""
+    for path in paths:
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError), stream_regular(path) as file:
             return parse_netrc(file.read(MAX_NETRC_SIZE).decode("utf-8", "replace"))
-    except OSError:
-        return {}
+    return {}
 
 
 def has_credentials_below(credentials: Mapping[str, Headers], url_prefix: str) -> bool:
@@ -251,13 +254,11 @@ class GoAuth:
         """`setting` returns the current value of GOAUTH, or "" for Go's default. `netrc` replaces the netrc file."""
         self._environ = environ
         self._setting = setting
-        self._fixed_netrc = netrc
         self._last_setting: str | None = None
         self._methods: tuple[AuthMethod, ...] = ()
         self._setting_error = ""
-        self._netrc: Mapping[str, Headers] = {}
-        self._netrc_path: Path | None = None
-        self._netrc_stat: tuple[int, ...] = ()
+        paths = netrc_paths(environ) if netrc is None else []
+        self._netrc = Reloading(paths, lambda: netrc or read_netrc(paths), fallback={}, interval=0)
         self._command_output: dict[AuthMethod, dict[str, Headers]] = {}
         self._has_run = False  # whether the commands have been run without a URL
         self._last_run_at = 0.0
@@ -385,31 +386,8 @@ class GoAuth:
                 self._methods = parse_goauth(text)
             except ValueError as error:
                 self._methods, self._setting_error = (), str(error)
-            self._netrc, self._netrc_stat = {}, ()
             self._merge_methods()
-        if any(method.kind == "netrc" for method in self._methods):
-            self._reload_netrc()
-
-    def _reload_netrc(self) -> None:
-        if self._fixed_netrc is not None:
-            if self._netrc is not self._fixed_netrc:
-                self._netrc = self._fixed_netrc
-                self._merge_methods()
-            return
-        try:
-            is_windows = sys.platform == "win32"
-            if (path := self._netrc_path) is None or is_windows:  # There, the name depends on which file exists.
-                home = self._environ.get("USERPROFILE" if is_windows else "HOME") or Path.home()
-                path = self._netrc_path = netrc_path(self._environ, Path(home), windows=is_windows)
-            status = path.stat()
-        except (OSError, RuntimeError):  # no file, or no home directory
-            if self._netrc_stat:
-                self._netrc_stat, self._netrc = (), {}
-                self._merge_methods()
-            return
-        signature = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        if signature != self._netrc_stat:
-            self._netrc_stat, self._netrc = signature, read_netrc(path)
+        if any(method.kind == "netrc" for method in self._methods) and self._netrc.refresh():
             self._merge_methods()
 
     def _merge_methods(self) -> None:
@@ -419,5 +397,5 @@ class GoAuth:
         """
         table: dict[str, Headers] = {}
         for method in reversed(self._methods):
-            table |= self._netrc if method.kind == "netrc" else self._command_output.get(method, {})
+            table |= self._netrc.value if method.kind == "netrc" else self._command_output.get(method, {})
         self._credentials = {url_prefix: headers for url_prefix, headers in table.items() if headers}

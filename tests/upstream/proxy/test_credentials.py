@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
 from pathlib import Path
@@ -16,8 +17,16 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.net.circuit_breaker import HostReachability
+from p2pmods.upstream.proxy import goauth
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.goauth import authorization, basic_auth, find_credentials, netrc_path, parse_netrc
+from p2pmods.upstream.proxy.goauth import (
+    GoAuth,
+    authorization,
+    basic_auth,
+    find_credentials,
+    netrc_paths,
+    parse_netrc,
+)
 from p2pmods.upstream.proxy.url import parse_request_url, resolve_redirect
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import MOD, QUICK, WIDGET, ZIP, upstream
@@ -258,8 +267,18 @@ def test_credentials_match_whole_path_elements() -> None:
 
 
 def test_netrc_location(tmp_path: Path) -> None:
-    assert netrc_path({"NETRC": "/x/y"}, tmp_path, windows=False) == Path("/x/y")
-    assert netrc_path({}, tmp_path, windows=True) == tmp_path / ".netrc"
-    (tmp_path / "_netrc").touch()
-    assert netrc_path({}, tmp_path, windows=True) == tmp_path / "_netrc"
-    assert netrc_path({}, tmp_path, windows=False) == tmp_path / ".netrc"
+    assert netrc_paths({"NETRC": "/x/y"}, windows=False) == [Path("/x/y")]
+    assert netrc_paths({"USERPROFILE": str(tmp_path)}, windows=True) == [tmp_path / "_netrc", tmp_path / ".netrc"]
+    assert netrc_paths({"HOME": str(tmp_path)}, windows=False) == [tmp_path / ".netrc"]
+
+
+def test_netrc_is_read_again_after_a_passing_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(_path: Path) -> None:
+        raise OSError(errno.EMFILE, "too many open files")
+
+    auth = GoAuth({"NETRC": str(tmp_path / "netrc")})
+    (tmp_path / "netrc").write_text("machine x.example.com login me password s3cret\n")
+    with monkeypatch.context() as patch:
+        patch.setattr(goauth, "stream_regular", fail)
+        assert auth.cached() == {}
+    assert auth.cached() == {"x.example.com": HEADERS}
