@@ -258,7 +258,9 @@ class GoAuth:
         self._methods: tuple[AuthMethod, ...] = ()
         self._setting_error = ""
         paths = netrc_paths(environ) if netrc is None else []
-        self._netrc = Reloading(paths, lambda: netrc or read_netrc(paths), fallback={}, interval=0)
+        self._netrc = Reloading(
+            paths, lambda: dict(netrc or read_netrc(paths)), fallback=dict[str, Headers](), interval=0
+        )
         self._command_output: dict[AuthMethod, dict[str, Headers]] = {}
         self._has_run = False  # whether the commands have been run without a URL
         self._last_run_at = 0.0
