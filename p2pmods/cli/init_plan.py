@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.commands.build_cache import has_trimpath
-from p2pmods.cli.commands.setup import plan_goproxy
-from p2pmods.cli.go.goprivate import is_strict, private_route_warning, strict_mode_obstacle
+from p2pmods.cli.go.editor import read_state
+from p2pmods.cli.go.goprivate import strict_mode_obstacle
+from p2pmods.cli.go.goproxy import Mode, mode_for_teams, plan_setup, require_effect
 from p2pmods.cli.service.lifecycle import plan_service
 from p2pmods.cli.team_plan import OutdatedInvite, team_to_create, team_to_join
 from p2pmods.cli.terminal.output import HINT
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.team_patterns import NO_PATTERNS
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
-from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from p2pmods.cli.go.editor import Change
     from p2pmods.cli.service.lifecycle import ServicePlan
     from p2pmods.config import Config
     from p2pmods.config.joined_swarms import PrivateSwarm
@@ -48,44 +49,59 @@ class Request:
 class TeamChange:
     """The team as it should be, and as it is now if the node is already in it. `notes` are warnings for the user.
 
-    `joined` is the team as a command saved it. It is None if only the `swarm` setting names the team.
+    `joined` is the team as a command saved it. It is None if only the `swarm` setting names the team. `offered` are
+    the private patterns that the user is asked about, if any.
     """
 
     wanted: PrivateSwarm
     current: PrivateSwarm | None
     joined: PrivateSwarm | None
     notes: tuple[str, ...]
+    offered: Patterns = NO_PATTERNS
+
+    def answered(self, *, shares: bool, is_invited: bool) -> TeamChange:
+        """Return the change for an answer to the question whether to share the `offered` patterns."""
+        # Patterns that come only from this machine's GOPRIVATE must not reach teammates through the invite.
+        is_known = is_invited or (self.current is not None and bool(self.current.all_patterns))
+        patterns = self.offered if shares or is_known else NO_PATTERNS
+        return replace(self, wanted=self.wanted.with_patterns(patterns, is_shared=shares))
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
     """The changes that a request needs.
 
-    `public` says whether to join or leave the public swarm, and is None if that stays as it is. `patterns` are the
-    private patterns of all teams afterward. `strict` makes the node the only proxy, as `setup --strict` does.
+    `public` says whether to join or leave the public swarm, and is None if that stays as it is. `teams` has the
+    private paths of all teams afterward, and `go` is the change to Go's settings in that `mode`.
     """
 
     request: Request
     service: ServicePlan
     team: TeamChange | None
     public: bool | None
-    patterns: Patterns
-    strict: bool
-    is_go_ready: bool
+    teams: SharedPaths
+    mode: Mode
+    go: Change
     enables_build_cache: bool
+
+    @property
+    def patterns(self) -> Patterns:
+        """The private patterns that this machine shares with any team afterward."""
+        return Patterns(self.teams.patterns())
 
     def steps(self) -> list[str]:
         """Return one sentence for each change, or none if the machine is already set up."""
-        return [*self._swarm_steps(), *(f"{line}." for line in self.service.lines), *self._go_steps()]
+        return [*self._swarm_steps(), *(f"{line}." for line in self.service.lines), *self.go_steps()]
 
     def _swarm_steps(self) -> Iterator[str]:
         if self.team is not None:
             wanted, current = self.team.wanted, self.team.current
             shared = f"the private modules {wanted.patterns}" if wanted.patterns else "no private modules"
             if current is None:
-                yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}, which shares {shared}."
+                scope = "" if self.team.offered else f", which shares {shared}"
+                yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}{scope}."
             elif wanted.patterns != current.patterns:
-                yield f"Make team {wanted.name} share {shared}."
+                yield f"Share {shared} with team {wanted.name}."
             elif wanted != current:
                 yield f"Update team {wanted.name} from this invite."
         if self.public is False:
@@ -93,8 +109,9 @@ class Plan:
         elif self.public or (self.team is None and self.service.is_needed and _is_open(self.service.config)):
             yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
 
-    def _go_steps(self) -> Iterator[str]:
-        if not self.is_go_ready and self.strict:
+    def go_steps(self) -> Iterator[str]:
+        """Yield one sentence for each change to Go's settings."""
+        if not self.go.is_empty and self.mode is not Mode.FALLBACK:
             implication = (
                 "The first request starts the node if it is stopped."
                 if self.service.is_activated
@@ -102,8 +119,9 @@ class Plan:
             )
             purpose = ", so that `go` gets private modules from teammates" if self.patterns else ""
             yield f"Make the node the only proxy in GOPROXY (strict mode){purpose}. {implication}"
-        elif not self.is_go_ready:
-            private = f", and keep {self.patterns} in GOPRIVATE" if self.patterns else ""
+        elif not self.go.is_empty:
+            patterns = self.teams.private_patterns()
+            private = f", and keep {patterns} in GOPRIVATE" if patterns else ""
             yield f"Put the node first in GOPROXY{private}. If it is stopped, `go` uses your current proxy."
         if self.enables_build_cache:
             yield (
@@ -112,28 +130,42 @@ class Plan:
             )
 
 
-def make_plan(request: Request) -> Plan:
-    """Return the plan for a request. Raises UserError for every problem that can be found in advance."""
+def make_plan(request: Request, *, may_ask: bool) -> Plan:
+    """Return the plan for a request. Raises UserError for every problem that can be found in advance.
+
+    If `may_ask` is set, the plan shares no private modules that the team does not get yet, until `with_answer`.
+    """
     if request.private is not None and request.name is None:
         raise UsageError(
             f"--private needs a team name{HINT}run `{suggest('init TEAM --private LIST')}`, or set GOPRIVATE"
         )
     service = plan_service(request.flags)
-    config = service.config
-    team, memberships = _plan_team(request, config), read_memberships(config)
+    return _make_plan(request, service, _plan_team(request, service.config, may_ask=may_ask))
+
+
+def with_answer(plan: Plan, *, shares: bool) -> Plan:
+    """Return the plan after the user has said whether to share private modules. Raises UserError."""
+    assert plan.team is not None
+    team = plan.team.answered(shares=shares, is_invited=plan.request.invite is not None)
+    return plan if team == plan.team else _make_plan(plan.request, plan.service, team)
+
+
+def plan_go_settings(config: Config, teams: SharedPaths) -> tuple[Mode, Change]:
+    """Return the mode that `teams` need, and the change that sets up `go` in it. Raises UserError."""
+    state = read_state(config.data, os.environ)
+    mode = mode_for_teams(state, needs_strict=bool(teams.patterns()) and strict_mode_obstacle(os.environ) is None)
+    return mode, require_effect(plan_setup(config, state, teams, mode), config)
+
+
+def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) -> Plan:
+    config, memberships = service.config, read_memberships(service.config)
     teams = {**memberships.teams, **({team.wanted.name: team.wanted} if team else {})}
     if request.build_cache and not teams:
         raise UsageError(
             f"--build-cache needs a team{HINT}create one with `{suggest('init TEAM --build-cache')}`, or join one"
         )
-    patterns = Patterns(SharedPaths(swarms=tuple(teams.values())).patterns())
-    routes_private = bool(patterns) and strict_mode_obstacle(os.environ) is None
-    strict = routes_private or is_strict(config.data, os.environ)
-    is_go_ready = (
-        plan_goproxy(config, strict=strict).is_done
-        and not subtract_patterns(patterns, Patterns(GoSettings({**os.environ, "GOPRIVATE": ""}).get("GOPRIVATE")))
-        and not (routes_private and private_route_warning(config.data, os.environ))
-    )
+    paths = SharedPaths(swarms=tuple(teams.values()))
+    mode, go = plan_go_settings(config, paths)
     is_public = request.public or (team is None and memberships.public)
     has_build_cache = is_on(config.data) and has_trimpath(os.environ)
     return Plan(
@@ -141,22 +173,22 @@ def make_plan(request: Request) -> Plan:
         service,
         team,
         public=None if is_public == memberships.public else is_public,
-        patterns=patterns,
-        strict=strict,
-        is_go_ready=is_go_ready,
+        teams=paths,
+        mode=mode,
+        go=go,
         enables_build_cache=bool(request.build_cache) and not has_build_cache,
     )
 
 
-def _plan_team(request: Request, config: Config) -> TeamChange | None:
-    notes = list[str]()
+def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange | None:
+    notes, asks = list[str](), may_ask and request.private is None
     if request.invite is not None:
         try:
             wanted = team_to_join(config.data, request.invite)
         except OutdatedInvite as error:
             wanted, notes = error.team, ["the invite is outdated, so this node keeps the team's newer secret"]
     elif request.name is not None:
-        wanted, notes = team_to_create(config.data, request.name, request.private)
+        wanted, notes = team_to_create(config.data, request.name, request.private, offers_goprivate=asks)
     else:
         return None
     if not config.mesh or config.sumdb is None:
@@ -167,7 +199,13 @@ def _plan_team(request: Request, config: Config) -> TeamChange | None:
         )
     memberships = read_memberships(config)
     current, joined = memberships.teams.get(wanted.name), memberships.joined.get(wanted.name)
-    return TeamChange(memberships.with_team(wanted).teams[wanted.name], current, joined, tuple(notes))
+    wanted = memberships.with_team(wanted).teams[wanted.name]
+    change = TeamChange(wanted, current, joined, tuple(notes))
+    if not asks or not wanted.all_patterns:
+        return change
+    is_shared = current is not None and current.patterns == wanted.all_patterns
+    change = replace(change, offered=wanted.all_patterns)
+    return change.answered(shares=is_shared, is_invited=request.invite is not None)
 
 
 def _is_open(config: Config) -> bool:

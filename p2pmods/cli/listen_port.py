@@ -16,12 +16,11 @@ from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, inherited_flags
-from p2pmods.cli.go.goproxy import read_goproxy, write_goproxy
 from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
-from p2pmods.config.setup_record import read_setup_record, write_setup_record
+from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import collect
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT
 from p2pmods.errors import UserError
@@ -117,15 +116,15 @@ def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
     record = read_setup_record(data)
     if record is None or record.node != f"http://{DEFAULT_HOST}:{old_port}":
         return
-    setting = read_goproxy(os.environ)
-    if setting.in_file != record.written:
+    from p2pmods.cli.go import editor  # Imported late, because every start of a node loads this module.
+    from p2pmods.cli.rollback import Rollback
+
+    state = editor.read_state(data, os.environ)
+    if state.setup is None:
         return
     node = f"http://{DEFAULT_HOST}:{new_port}"
     moved = replace(record, node=node, written=node + record.written.removeprefix(record.node))
-    write_setup_record(data, moved)
-    try:
-        write_goproxy(setting, moved.written, os.environ)
-    except UserError:
-        write_setup_record(data, record)
-        raise
+    edit = editor.Edit(editor.Stage.PROXY, "GOPROXY", moved.written)
+    with Rollback() as rollback:
+        editor.apply(editor.Change(state, (edit,), moved, state.added), rollback, os.environ)
     echo_err(f"p2pmods: GOPROXY now points to {node}")

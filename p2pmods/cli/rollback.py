@@ -6,23 +6,24 @@ import errno
 import os
 import signal
 import threading
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final, Self
 
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
-from p2pmods.cli.terminal.output import split_hint
+from p2pmods.cli.terminal.output import HINT, split_hint, warn
 from p2pmods.errors import P2pmodsError, describe_error
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading, write_atomic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
 MAX_FILE_SIZE: Final = 4 << 20  # Bytes. The files that are restored hold settings, and are far smaller.
 
 
 class Rollback:
-    """A list of undo actions.
+    """A list of undo actions. As a context manager, it runs them if its block fails or is interrupted.
 
     Register an action before its step where possible, because Ctrl-C can arrive at any point of the step. The action
     must then also work if the step did nothing.
@@ -30,29 +31,35 @@ class Rollback:
 
     def __init__(self) -> None:
         self._actions: list[tuple[str, Callable[[], object]]] = []
+        self.failures: list[str] = []
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.failures = [] if kind is None else self.run()
+        with suppress(OSError):  # The terminal may be gone.
+            for failure in self.failures:
+                warn(f"{failure}{HINT}run this command again, or remove everything with `{suggest('uninstall')}`")
 
     def add(self, description: str, action: Callable[[], object]) -> None:
         """Register an action. `description` completes "failed to …"."""
         self._actions.append((description, action))
 
-    def keep_file(self, path: Path, *, in_place: bool = False) -> None:
+    def keep_file(self, path: Path) -> None:
         """Register the restoration of a file's current content, or its removal if it does not exist. Raises OSError.
 
-        The file is replaced by one that only its owner can read. `in_place` keeps its mode and any link to it.
+        The file is replaced by one that only its owner can read.
         """
-        content = _read(path)
+        self.add(f"restore {path}", _restorer(path, write_atomic))
 
-        def restore() -> None:
-            if _read(path) == content:
-                return
-            if content is None:
-                path.resolve().unlink()
-            elif in_place:
-                path.write_bytes(content)
-            else:
-                write_atomic(path, content)
+    def keep_go_file(self, path: Path, *, records: Sequence[Path]) -> None:
+        """Like `keep_file`, for Go's env file, which keeps its mode and any link to it.
 
-        self.add(f"restore {path}", restore)
+        `records` describe the changes to it. They are restored only if it is, because a later undo needs them.
+        """
+        steps = [_restorer(path, overwrite), *(_restorer(record, write_atomic) for record in records)]
+        self.add(f"restore {path}", lambda: [restore() for restore in steps])
 
     def run(self) -> list[str]:
         """Run all actions, the latest first, and return a message for each that failed. Ctrl-C has no effect."""
@@ -68,11 +75,31 @@ class Rollback:
         return failures
 
 
+def _restorer(path: Path, write: Callable[[Path, bytes], None]) -> Callable[[], None]:
+    content = _read(path)
+
+    def restore() -> None:
+        if _read(path) != content:
+            path.resolve().unlink() if content is None else write(path, content)
+
+    return restore
+
+
+def overwrite(path: Path, content: bytes) -> None:
+    """Overwrite a file in place, which follows a symbolic link and keeps its mode. Raises OSError.
+
+    The file is truncated last, so that a full disk cannot leave it empty.
+    """
+    with path.open("r+b" if path.exists() else "wb") as file:
+        file.write(content)
+        file.truncate()
+
+
 def _read(path: Path) -> bytes | None:
     try:
         with open_for_reading(path) as file:
             content = file.read(MAX_FILE_SIZE + 1)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return None
     if len(content) > MAX_FILE_SIZE:  # Restoring only a part would destroy the rest.
         raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.settings_and_store import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
-from p2pmods.cli.terminal.output import HINT, split_hint
+from p2pmods.cli.terminal.output import HINT, plural, split_hint
 from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, is_successor, new_secret, parse_invite
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import collect, parse_raw_value
@@ -17,9 +17,12 @@ from p2pmods.config.team_patterns import parse_team_patterns, subtract_patterns,
 from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from p2pmods.config import Config
 
 
 class OutdatedInvite(UserError):
@@ -41,11 +44,13 @@ def current_teams(data: Path) -> dict[str, PrivateSwarm]:
     return Memberships.read(data, setting).teams
 
 
-def team_to_create(directory: Path, name: str, private: str | None) -> tuple[PrivateSwarm, list[str]]:
+def team_to_create(
+    directory: Path, name: str, private: str | None, *, offers_goprivate: bool = False
+) -> tuple[PrivateSwarm, list[str]]:
     """Return a new team, or the existing one of that name, and notes on patterns that it does not share.
 
     `private` has the patterns of the module paths that the team shares. If it is None, a new team takes them from
-    GOPRIVATE and an existing team keeps its own. Raises UserError.
+    GOPRIVATE and an existing team keeps its own, unless it has none and `offers_goprivate` is set. Raises UserError.
     """
     existing = current_teams(directory)
     swarm, notes = existing.get(name), list[str]()
@@ -57,12 +62,12 @@ def team_to_create(directory: Path, name: str, private: str | None) -> tuple[Pri
                 f"invalid team name {printable(name)!r}\n"
                 "hint: use up to 63 lowercase letters, digits and hyphens; the name `public` is reserved"
             ) from error
-        if private is None:
-            patterns, notes = team_patterns_from_goprivate(GoSettings(os.environ).get("GOPRIVATE"))
-            swarm = replace(swarm, patterns=patterns)
+    if private is None and not swarm.all_patterns and (offers_goprivate or name not in existing):
+        patterns, notes = team_patterns_from_goprivate(GoSettings(os.environ).get("GOPRIVATE"))
+        swarm = replace(swarm, patterns=patterns)
     if private is not None:
         try:
-            swarm = replace(swarm, patterns=parse_team_patterns(private))
+            swarm = swarm.with_patterns(parse_team_patterns(private), is_shared=True)
         except ValueError as error:
             problem = HINT.join(filter(None, split_hint(str(error))))
             raise UsageError(f"invalid value for --private: {problem}") from error
@@ -76,16 +81,35 @@ def team_to_create(directory: Path, name: str, private: str | None) -> tuple[Pri
 
 
 def team_to_join(directory: Path, invite_text: str) -> PrivateSwarm:
-    """Return the team of a pasted invite. Raises UserError."""
+    """Return the team of a pasted invite. Private modules that were withheld from it stay so. Raises UserError."""
     swarm = parse_invite(invite_text)
     old = current_teams(directory).get(swarm.name)
     if old is not None and old.secret != swarm.secret and _is_former_secret(directory, swarm, old):
         raise OutdatedInvite(old)
-    if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
-        swarm = replace(swarm, patterns=old.patterns)
-    if old is None or swarm.patterns != old.patterns:
-        reject_public_patterns(directory, swarm.patterns, os.environ)
+    if old is not None:  # An invite has no patterns if it is from an older version, or is `NAME:SECRET`.
+        swarm = swarm.with_patterns(swarm.patterns or old.all_patterns, is_shared=not old.withheld)
+    if old is None or swarm.all_patterns != old.all_patterns:
+        reject_public_patterns(directory, swarm.all_patterns, os.environ)
     return swarm
+
+
+def exposure_lines(config: Config, team: PrivateSwarm) -> list[str]:
+    """Describe the cached private modules that `team` gets from this machine, or say how to share withheld ones."""
+    from p2pmods.store.datadir.inventory import cached_versions  # Imported late, because it is slow to load.
+
+    if team.withheld:
+        again = suggest(f"init {team.name}")
+        return [f"This machine does not share {team.withheld}.", f"hint: to change that, run `{again}` on a terminal"]
+    if not team.patterns:
+        return []
+    paths = SharedPaths.from_config(config, [team])
+    found = cached_versions(config.data, config.module_cache, lambda path: paths.owner(path) is not None)
+    rule = f"every module under {team.patterns} that this machine has"
+    return [
+        f"Teammates can download {rule}, whatever their Git permissions are. "
+        + ("These are cached now:" if found else "None is cached yet."),
+        *(f"  {path} ({plural(count, 'version')})" for path, count in sorted(found.items())),
+    ]
 
 
 def _is_former_secret(directory: Path, invited: PrivateSwarm, team: PrivateSwarm) -> bool:

@@ -64,16 +64,21 @@ class PrivateSwarm:
     """A team that this node has created or joined.
 
     `peers` has up to MAX_ADDRESSES addresses of teammates. `patterns` match the private module paths that the
-    teammates share with each other. The constructor raises ValueError for invalid values.
+    teammates share with each other. If the user has declined to share them, they are in `withheld` instead: they are
+    still private and still part of an invite, but this machine neither serves nor requests them. A release that does
+    not know `withheld` therefore shares nothing either. The constructor raises ValueError for invalid values.
     """
 
     name: str
     secret: bytes = field(repr=False)
     peers: tuple[Address, ...] = ()
     patterns: Patterns = NO_PATTERNS
+    withheld: Patterns = NO_PATTERNS
 
     def __post_init__(self) -> None:
-        check_patterns(str(self.patterns))
+        check_patterns(str(self.all_patterns))
+        if self.patterns and self.withheld:
+            raise ValueError("patterns are either shared or withheld")
         if parse_swarm(f"{self.name}:{self.secret.hex()}").secret is None or len(self.peers) > MAX_ADDRESSES:
             raise ValueError("not a private swarm, or too many addresses")
 
@@ -82,12 +87,23 @@ class PrivateSwarm:
         """This team as a value of the `swarm` setting."""
         return SwarmSetting(self.name, self.secret)
 
+    @property
+    def all_patterns(self) -> Patterns:
+        """The team's private patterns, whether or not this machine shares them."""
+        return self.patterns or self.withheld
+
+    def with_patterns(self, patterns: Patterns, *, is_shared: bool) -> PrivateSwarm:
+        """Return the team with these private patterns, which this machine shares or withholds."""
+        shared, withheld = (patterns, NO_PATTERNS) if is_shared else (NO_PATTERNS, patterns)
+        return replace(self, patterns=shared, withheld=withheld)
+
     def to_json(self) -> dict[str, Any]:
         return {
             "name": self.name,
             "secret": self.secret.hex(),
             "peers": list(map(str, self.peers)),
             "patterns": str(self.patterns),
+            **({"withheld": str(self.withheld)} if self.withheld else {}),
         }
 
     @classmethod
@@ -95,8 +111,9 @@ class PrivateSwarm:
         """Decode the output of `to_json`. Raises ValueError."""
         match table:
             case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
-                patterns = table.get("patterns", "")  # Earlier releases did not write this key.
-                return cls(name, bytes.fromhex(secret), parse_peers(peers), check_patterns(patterns))
+                # Earlier releases did not write these keys.
+                patterns, withheld = (check_patterns(table.get(key, "")) for key in ("patterns", "withheld"))
+                return cls(name, bytes.fromhex(secret), parse_peers(peers), patterns, withheld)
         raise ValueError("a team needs a name, a secret and peers")
 
 
@@ -125,8 +142,8 @@ def _successor_secret(old: bytes, random: bytes) -> bytes:
 def format_invite(swarm: PrivateSwarm) -> str:
     """Return the invite `NAME:CODE` for a team. Its `peers` must be IP addresses."""
     body = bytes([_FORMAT]) + swarm.secret
-    if swarm.patterns:
-        text = str(swarm.patterns).encode()
+    if swarm.all_patterns:
+        text = str(swarm.all_patterns).encode()
         body = bytes([_FORMAT_WITH_PATTERNS]) + swarm.secret + len(text).to_bytes(2, "big") + text
     for peer in swarm.peers:
         packed = ipaddress.ip_address(peer.host).packed + peer.port.to_bytes(2, "big")
@@ -246,7 +263,8 @@ class Memberships:
             team.name,
             joined.secret if is_successor(secret, joined.secret) else secret,
             tuple(dict.fromkeys((*joined.peers, *team.peers)))[:MAX_ADDRESSES],
-            joined.patterns or team.patterns,
+            joined.patterns if joined.all_patterns else team.patterns,
+            joined.withheld,
         )
 
     def _joined_as(self, team: PrivateSwarm) -> PrivateSwarm | None:

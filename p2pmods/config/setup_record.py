@@ -33,6 +33,7 @@ class SetupRecord:
     upstream: str
     token: str | None
     team_patterns: str = ""  # Joining a team had added these to GOPRIVATE before the setup, so an undo keeps them.
+    strict_for_teams: bool = False  # `init` or `join` chose strict mode, so it ends when no team needs it.
 
     @property
     def strict(self) -> bool:
@@ -61,7 +62,8 @@ def _from_json(table: dict[str, object]) -> SetupRecord:
     if not (before is None or isinstance(before, str)) or not (token is None or isinstance(token, str)):
         raise TypeError("before and token must be strings or null")
     node, written, upstream = (str(table[name]) for name in ("node", "written", "upstream"))
-    return SetupRecord(node, written, before, upstream, token, str(table.get("team_patterns", "")))
+    patterns, is_for_teams = str(table.get("team_patterns", "")), table.get("strict_for_teams") is True
+    return SetupRecord(node, written, before, upstream, token, patterns, is_for_teams)
 
 
 def write_setup_record(data: Path, record: SetupRecord) -> None:

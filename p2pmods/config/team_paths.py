@@ -47,7 +47,7 @@ class SharedPaths:
 
     def matches(self, path: str) -> bool:
         """Return whether the patterns of any team make `path` private."""
-        return any(swarm.patterns.matches(path) for swarm in self.swarms)
+        return any(swarm.all_patterns.matches(path) for swarm in self.swarms)
 
     def owner(self, path: str) -> SwarmSetting | None:
         """Return the team that `path` belongs to, or None if it is public or must stay on this machine."""
@@ -56,11 +56,16 @@ class SharedPaths:
         return next((swarm.setting for swarm in self.swarms if swarm.patterns.matches(path)), None)
 
     def patterns(self) -> str:
-        """Return the patterns of all teams, except those that the `private` setting excludes."""
+        """Return the patterns that are shared with any team, except those that the `private` setting excludes."""
         combined = ",".join(
             dict.fromkeys(pattern for swarm in self.swarms for pattern in split_patterns(swarm.patterns))
         )
         return str(subtract_patterns(Patterns(combined), self.excluded))
+
+    def private_patterns(self) -> Patterns:
+        """Return the patterns of all teams, whether or not this machine shares them."""
+        items = (pattern for swarm in self.swarms for pattern in split_patterns(swarm.all_patterns))
+        return Patterns(",".join(dict.fromkeys(items)))
 
     def pattern_warnings(self, name: str) -> list[str]:
         """Return a message for each reason why some patterns of the team `name` are not shared with it."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.cli.go.goproxy import read_env_file
+from p2pmods.cli.go.editor import read_env_file
 from tests.cli.world import World, read_until
 
 if TYPE_CHECKING:

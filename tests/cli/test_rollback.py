@@ -20,12 +20,22 @@ def test_a_linked_file_is_restored_in_place_and_a_new_file_is_removed(tmp_path: 
     target.write_bytes(b"B=1\r\nA=\xff")
     link.symlink_to(target)
     rollback = Rollback()
-    rollback.keep_file(link, in_place=True)
+    rollback.keep_go_file(link, records=[])
     rollback.keep_file(new)
     link.write_text("A=2\n")
     new.touch()
     assert rollback.run() == []
     assert (link.is_symlink(), target.read_bytes(), new.exists()) == (True, b"B=1\r\nA=\xff", False)
+
+
+def test_records_stay_if_the_file_that_they_describe_cannot_be_restored(tmp_path: Path) -> None:
+    file, record, rollback = tmp_path / "env", tmp_path / "setup.json", Rollback()
+    file.write_text("A=1\n")
+    rollback.keep_go_file(file, records=[record])
+    record.touch()
+    file.unlink()
+    file.mkdir()
+    assert (len(rollback.run()), record.exists()) == (1, True)
 
 
 def test_neither_a_failure_nor_a_second_ctrl_c_stops_the_rollback() -> None:

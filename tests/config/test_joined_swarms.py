@@ -27,6 +27,7 @@ from p2pmods.config.joined_swarms import (
     parse_swarm_setting,
     read_joined_swarms,
 )
+from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH
 from p2pmods.config.values import Address, SwarmSetting
 from p2pmods.errors import UserError
@@ -303,6 +304,13 @@ def test_a_team_that_is_joined_and_in_the_setting_never_returns_to_an_old_secret
 def test_private_paths_in_the_setting_count_even_if_another_team_has_the_same_name() -> None:
     other = PrivateSwarm("office", bytes(32))
     assert Memberships(parse_swarm_setting(format_invite(TEAM)), {"office": other}).all_teams == [other, TEAM]
+
+
+def test_withheld_patterns_stay_withheld_although_the_swarm_setting_has_them(tmp_path: Path) -> None:
+    setting = parse_swarm_setting(format_invite(OFFICE.with_patterns(Patterns("corp.example"), is_shared=True)))
+    Memberships(setting).with_team(OFFICE.with_patterns(Patterns("corp.example"), is_shared=False)).write(tmp_path)
+    paths = SharedPaths(swarms=tuple(Memberships.read(tmp_path, setting).all_teams))
+    assert (paths.matches("corp.example/a"), paths.owner("corp.example/a"), paths.patterns()) == (True, None, "")
 
 
 def test_a_team_in_the_setting_replaces_the_public_swarm_even_if_that_was_once_rejoined() -> None:

@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.go.trimpath import add_trimpath, plan_trimpath, remove_trimpath
+from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
-from p2pmods.config.build_cache_switch import disable, enable, goflags_edit, is_on, wrote_trimpath
+from p2pmods.config.build_cache_switch import FILE_NAME, disable, enable, goflags_edit, is_on, wrote_trimpath
 from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
 
-    from p2pmods.config.build_cache_switch import GoflagsEdit
     from p2pmods.reports.build_cache import BuildCacheStatus, PackageCounts
     from p2pmods.reports.status import StatusReport
 
@@ -52,7 +51,8 @@ def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = Fa
     if not has_trimpath(os.environ):
         echo(f"{TRIMPATH_NOTICE}\n")
         wants_trimpath = may_ask and confirm("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
-    turn_on(directory, trimpath=wants_trimpath)
+    with Rollback() as rollback:
+        turn_on(directory, rollback, trimpath=wants_trimpath)
     is_trimmed = has_trimpath(os.environ)
     echo(_enabled_text(trimpath=is_trimmed))
     if is_trimmed:
@@ -155,43 +155,24 @@ def _trimpath_hint(*, is_overridden: bool) -> str:
     return f"hint: to share dependencies too, run `{suggest('build-cache on --trimpath')}`"
 
 
-def turn_on(data: Path, *, trimpath: bool) -> Callable[[], None]:
+def turn_on(data: Path, rollback: Rollback, *, trimpath: bool) -> None:
     """Enable sharing without printing or asking, and add -trimpath to Go's env file if requested and missing.
 
-    Return a function that reverts exactly what this call changed, which may be nothing. Both raise UserError and
-    StoreError. If this call fails or is interrupted, it changes nothing.
+    Raises UserError.
     """
-    was_on, had_added_trimpath, earlier_edit = is_on(data), wrote_trimpath(data), goflags_edit(data)
     edit = plan_trimpath(os.environ) if trimpath and not has_trimpath({**os.environ, "GOFLAGS": ""}) else None
-    if was_on and edit is None:
-        return lambda: None
-
-    def restore_switch() -> None:
-        if was_on:
-            _save_enabled(data, earlier_edit, trimpath=had_added_trimpath)
-        else:
-            _save_disabled(data)
-
-    def revert() -> None:
-        if not was_on:
-            undo(data)
-            return
-        remove_trimpath(edit, os.environ)
-        restore_switch()
-
+    if is_on(data) and edit is None:
+        return
     try:
-        # Record the edit first, so that `off` can undo it even after a crash.
-        _save_enabled(data, edit, trimpath=edit is not None)
-        if edit is not None:
-            add_trimpath(edit, os.environ)
-    except BaseException:
-        if edit is not None:
-            with suppress(UserError):
-                remove_trimpath(edit, os.environ)
-        with suppress(UserError):
-            restore_switch()
-        raise
-    return revert
+        if edit is None:
+            rollback.keep_file(data / FILE_NAME)
+        else:
+            rollback.keep_go_file(Path(edit.file), records=[data / FILE_NAME])
+        enable(data, trimpath=edit is not None, edit=edit)  # First, so that `off` can undo the edit after a crash.
+    except OSError as error:
+        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+    if edit is not None:
+        add_trimpath(edit, os.environ)
 
 
 def undo(data: Path) -> str:
@@ -201,24 +182,13 @@ def undo(data: Path) -> str:
 
     if added_trimpath := wrote_trimpath(data):
         remove_trimpath(goflags_edit(data), os.environ)
-    _save_disabled(data)
-    evicted = BuildCacheIndex(data).evict(0, caches_in_use).evicted
-    removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
-    return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
-
-
-def _save_enabled(data: Path, edit: GoflagsEdit | None, *, trimpath: bool) -> None:
-    try:
-        enable(data, trimpath=trimpath, edit=edit)
-    except OSError as error:
-        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
-
-
-def _save_disabled(data: Path) -> None:
     try:
         disable(data)
     except OSError as error:
         raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+    evicted = BuildCacheIndex(data).evict(0, caches_in_use).evicted
+    removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
+    return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
 
 
 def has_trimpath(environ: Mapping[str, str]) -> bool:

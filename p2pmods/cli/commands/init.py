@@ -4,7 +4,7 @@ The order of the steps keeps `go` working even if this process is killed:
 
 1. Save the swarms, so that the node never announces itself in a swarm that it is about to leave.
 2. Start the node, and wait for teammates. An invite that they reject is found out here.
-3. Change Go's settings: GOPRIVATE first, so that no private path leaks, and GOPROXY only now that the node answers.
+3. Change Go's settings, only now that the node answers.
 """
 
 from __future__ import annotations
@@ -23,20 +23,21 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands import build_cache
-from p2pmods.cli.commands.setup import apply_goproxy, node_url, plan_goproxy, print_messages
-from p2pmods.cli.go import goprivate
-from p2pmods.cli.go.goproxy import read_goproxy
-from p2pmods.cli.init_plan import make_plan
+from p2pmods.cli.commands.setup import print_messages, setup_warnings
+from p2pmods.cli.go import editor
+from p2pmods.cli.go.goprivate import private_route_warning
+from p2pmods.cli.go.goproxy import Mode, node_url
+from p2pmods.cli.init_plan import make_plan, plan_go_settings, with_answer
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.lifecycle import start_service
+from p2pmods.cli.team_plan import exposure_lines
 from p2pmods.cli.terminal.output import HINT, confirm, echo, echo_err, plural, split_hint, table, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.control.verdict import PUBLIC, go_report
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.gocmd.settings import env_file
 from p2pmods.node.swarm_runner import has_custom_sumdb
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 from p2pmods.suggested_commands import suggest
@@ -59,12 +60,18 @@ _REJECTIONS: Final = ("not in this swarm", "different swarm")  # A node at that 
 
 def init(request: Request, *, skip_confirmation: bool) -> None:
     """Print the plan, ask for confirmation, carry it out and print the checked result. Raises UserError."""
-    plan = make_plan(request)
+    may_ask = not skip_confirmation and sys.stdin.isatty()
+    plan = make_plan(request, may_ask=may_ask)
     if steps := plan.steps():
         echo("This will:")
-        for line in table([("-", step) for step in steps], indent="  "):
-            echo(line)
-        plan = plan if skip_confirmation else _confirm(plan)
+        _print_steps(steps)
+    if plan.team is not None and not plan.team.offered and (steps or skip_confirmation or request.private):
+        _print_lines(exposure_lines(plan.service.config, plan.team.wanted))
+    if steps and not skip_confirmation:
+        _confirm()
+    if may_ask:
+        plan = _ask_about_build_cache(_ask_about_private_modules(plan))
+    if steps := plan.steps():
         echo()
     data = plan.service.config.data
     with _all_or_nothing(data) as rollback:
@@ -87,15 +94,50 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         print(f"p2pmods join {format_invite(invite)}", flush=True)  # Never wrap the invite.
 
 
-def _confirm(plan: Plan) -> Plan:
-    """Ask whether to go ahead and, for a new team, whether to share compiled packages. Raises UserError."""
-    sys.stdout.flush()
+def _print_steps(steps: list[str]) -> None:
+    _print_lines(table([("-", step) for step in steps], indent="  "))
+
+
+def _print_lines(lines: list[str]) -> None:
+    for line in lines:
+        echo(line)
+    sys.stdout.flush()  # Questions go to standard error.
+
+
+def _confirm() -> None:
+    """Ask whether to go ahead. Raises UserError."""
     if not sys.stdin.isatty():
         raise UsageError(
             f"nothing was changed: cannot ask for confirmation without a terminal{HINT}add --yes to the command"
         )
     if not confirm("Continue?"):
         raise UserError("canceled: nothing was changed")
+
+
+def _ask_about_private_modules(plan: Plan) -> Plan:
+    """Ask whether to share private modules with the team. The default is no, unless they are shared already."""
+    if plan.team is None or not plan.team.offered:
+        return plan
+    sharing = with_answer(plan, shares=True)
+    assert sharing.team is not None
+    team, is_shared = sharing.team.wanted, bool(plan.team.wanted.patterns)
+    echo("\nYour team can also share private modules, so that builds work while your Git host is down.")
+    _print_lines(exposure_lines(plan.service.config, team))
+    if sharing.mode is not Mode.FALLBACK:
+        echo(
+            "`go` then requests private modules through GOPROXY, so a command that overrides GOPROXY sends their "
+            "paths to that proxy."
+        )
+    if further := [step for step in sharing.go_steps() if step not in plan.go_steps()]:
+        echo("Sharing them will also:")
+        _print_steps(further)
+    sys.stdout.flush()
+    shares = confirm(f"Share private modules with team {team.name}?", default=is_shared)
+    return sharing if shares else with_answer(plan, shares=False)
+
+
+def _ask_about_build_cache(plan: Plan) -> Plan:
+    """For a new team, ask whether to share compiled packages."""
     is_new_team = plan.team is not None and plan.team.current is None
     if not is_new_team or plan.request.build_cache is not None or is_on(plan.service.config.data):
         return plan
@@ -114,13 +156,11 @@ def _all_or_nothing(data: Path) -> Iterator[Rollback]:
     if not data.exists():
         rollback.add(f"delete {data}", partial(_delete_data, data))
     try:
-        yield rollback
+        with rollback:
+            yield rollback
     except BaseException:
-        failures = rollback.run()
         with suppress(OSError):  # The terminal may be gone.
-            for failure in failures:
-                warn(f"{failure}{HINT}run this command again, or remove everything with `{suggest('uninstall')}`")
-            if not failures:
+            if not rollback.failures:
                 echo_err("Setup did not finish, so its changes were undone.")
             if was_running and not is_locked(data):  # The user had started that node, so its flags are unknown.
                 warn(f"the node that was running before has been stopped{HINT}{start_hint(data)}")
@@ -218,27 +258,11 @@ def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmRe
 
 def _change_go_settings(plan: Plan, config: Config, rollback: Rollback) -> list[str]:
     """Point `go` at the node, and enable the build cache if that is planned. Return warnings."""
-    data, environ = config.data, os.environ
-    # The records are restored last, so that `setup --undo` still works if Go's file cannot be restored.
-    for name in (setup_record.FILE_NAME, goprivate.FILE_NAME):
-        rollback.keep_file(data / name)
-    if (file := env_file(environ)) is not None:
-        rollback.keep_file(file, in_place=True)
-    messages = goprivate.remove_from_go(data, plan.patterns, environ)
-    messages += goprivate.add_to_go(data, plan.patterns, environ)
-    if not (change := plan_goproxy(config, strict=plan.strict)).is_done:
-        if not plan.strict:
-            goprivate.route_private(data, environ, is_only_proxy=False)
-        apply_goproxy(config, change)
-    routing = goprivate.route_private(data, environ, is_only_proxy=plan.strict)
+    _, change = plan_go_settings(config, plan.teams)  # Plan again, because the node may have moved or been upgraded.
+    editor.apply(change, rollback, os.environ)
     if plan.enables_build_cache:
-        rollback.add("disable the shared build cache", build_cache.turn_on(data, trimpath=True))
-    # The plan has already described what these functions report on success.
-    problems = [*messages, *(routing if routing and routing[0].startswith("warning: ") else ())]
-    warnings = [text for text in problems if text.startswith(("warning: ", "hint: "))]
-    if (bypass := goprivate.private_route_warning(data, environ)) is not None:
-        warnings.append(f"warning: {bypass}")
-    return warnings
+        build_cache.turn_on(config.data, rollback, trimpath=True)
+    return list(setup_warnings(config, change))
 
 
 def _check_node(config: Config) -> RunningNode:
@@ -251,7 +275,7 @@ def _check_node(config: Config) -> RunningNode:
             f"the node is running at {node.api}, but its settings say {url}"
             f"{HINT}stop it with `{suggest('stop')}`, then run this command again"
         )
-    if not go_report(config.data, read_goproxy(os.environ).effective, node.api)["uses_node"]:
+    if not go_report(config.data, editor.read_state(config.data, os.environ).goproxy, node.api)["uses_node"]:
         raise UserError(f"`go env GOPROXY` does not start with {url}{HINT}run `{suggest('doctor')}`")
     return node
 
@@ -260,11 +284,13 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
     """Describe the state that was observed after the changes."""
     data = plan.service.config.data
     yield "Node", f"running {'in the background' if plan.service.is_background else 'as a service'} at {node.api}"
-    is_routed = plan.patterns and goprivate.private_route_warning(data, os.environ) is None
+    is_routed = plan.patterns and private_route_warning(data, os.environ) is None
     yield "Go", f"uses the node{f', also for {plan.patterns}' if is_routed else ''}"
     for swarm in swarms:
         if swarm["name"] != PUBLIC:
             yield "Team", f"{printable(swarm['name'])}, {_teammates_text(swarm)}"
+    if plan.teams.private_patterns() or (plan.team is not None and plan.team.offered):
+        yield "Private modules", f"shared: {plan.patterns}" if plan.patterns else "not shared"
     if any(swarm["name"] == PUBLIC for swarm in swarms):
         yield "LAN", "open: public modules are shared with any p2pmods node"
     else:
@@ -292,5 +318,5 @@ def _hints(plan: Plan, swarms: list[SwarmReport]) -> Iterator[str]:
                 f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`, "
                 "or ask one for a new invite"
             )
-    if plan.strict and plan.patterns and not plan.is_go_ready:
+    if plan.mode is not Mode.FALLBACK and plan.patterns and not plan.go.is_empty:
         yield "if you override GOPROXY for a command, set GONOPROXY too, or `go` sends private paths to that proxy"

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from dataclasses import dataclass, replace
-from itertools import chain
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -14,115 +13,85 @@ from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
-from p2pmods.cli.go.goprivate import (
-    add_to_go,
-    private_route_warning,
-    read_added,
-    remove_from_go,
-    route_private,
-    team_patterns,
-)
+from p2pmods.cli.go.editor import Stage, apply, read_added, read_state
+from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, private_route_warning, team_paths
 from p2pmods.cli.go.goproxy import (
+    Mode,
+    is_node_too_old,
     manual_undo_command,
+    node_url,
     overriding_variable,
+    plan_removal,
     plan_setup,
-    private_settings_to_restore,
-    read_goproxy,
+    private_lists_to_restore,
     redacted_command,
     redacted_value,
+    require_effect,
     restore_commands,
-    value_to_restore,
-    write_goproxy,
 )
+from p2pmods.cli.go.sumdb_fallback import fallback_problem
 from p2pmods.cli.listen_port import ensure_free_port, replacement_port
+from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import echo, echo_json, table
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
-from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.config.setup_record import FILE_NAME, delete_setup_record
+from p2pmods.config.team_patterns import split_patterns, subtract_patterns
+from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.cli.go.goproxy import GoProxySetting
+    from p2pmods.cli.go.editor import Change
     from p2pmods.config import Config
-    from p2pmods.config.setup_record import SetupRecord
     from p2pmods.reports.cli_json_output import SetupReport
 
 
 MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can take 2,000.
 
 
-@dataclass(frozen=True, slots=True)
-class GoProxyChange:
-    """The current GOPROXY and setup record, and the `wanted` record, which includes the new GOPROXY."""
-
-    setting: GoProxySetting
-    record: SetupRecord | None
-    wanted: SetupRecord
-
-    @property
-    def is_done(self) -> bool:
-        return self.setting.in_file == self.wanted.written and self.record == self.wanted
-
-
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     """Put the node first in GOPROXY and record the old value."""
     ensure_free_port(flags)
     config = load_settings(flags, show_notices=False)
-    change = plan_goproxy(config, strict=strict)
-    setting, wanted = change.setting, change.wanted
-    # Stop routing private modules to the proxy list before a fallback proxy is added to it.
-    private = [] if strict else route_private(config.data, os.environ, is_only_proxy=False)
-    if change.is_done:
-        echo("The `go` command is already set up to use p2pmods.")
-        rows = [("GOPROXY", redacted_value(wanted.written, config))]
-    else:
-        apply_goproxy(config, change)
+    change = require_effect(_plan(config, strict=strict), config)
+    assert change.record is not None
+    with Rollback() as rollback:
+        apply(change, rollback, os.environ)
+    new = redacted_value(change.record.written, config)
+    if any(edit.stage is Stage.PROXY for edit in change.edits):
         echo("The `go` command now uses p2pmods.")
-        rows = [
-            ("Old GOPROXY", redacted_value(setting.effective, config)),
-            ("New GOPROXY", redacted_value(wanted.written, config)),
-        ]
-    try:
-        private += add_to_go(config.data, team_patterns(config.data), os.environ)
-        private += route_private(config.data, os.environ, is_only_proxy=strict)
-    finally:
-        current = read_goproxy(os.environ)
-        manual = manual_undo_command(wanted, config, private_settings_to_restore(setting, current, strict=strict))
-        _print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
+        rows = [("Old GOPROXY", redacted_value(change.state.goproxy, config)), ("New GOPROXY", new)]
+    else:
+        echo("The `go` command is already set up to use p2pmods.")
+        rows = [("GOPROXY", new)]
+    manual = manual_undo_command(change, config)
+    _print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
     echo()
+    print_messages([*sharing_lines(config), *node_lines(config), *describe_private_edits(change)])
+    print_messages(setup_warnings(config, change))
+
+
+def _plan(config: Config, *, strict: bool) -> Change:
+    mode = Mode.STRICT if strict else Mode.FALLBACK
+    return plan_setup(config, read_state(config.data, os.environ), team_paths(config.data), mode)
+
+
+def setup_warnings(config: Config, change: Change) -> Iterator[str]:
+    """Yield a warning for each thing that does not work although `change` has put the node in GOPROXY."""
+    yield from override_warnings(team_paths(config.data).private_patterns(), os.environ)
     if (bypass := private_route_warning(config.data, os.environ)) is not None:
-        private.append(f"warning: {bypass}")
-    print_messages([*sharing_lines(config), *node_lines(config), *private])
-
-
-def plan_goproxy(config: Config, *, strict: bool) -> GoProxyChange:
-    """Return the change that puts the node first in GOPROXY. Raises UserError if it could not take effect."""
-    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
-    wanted = _plan(config, setting, record, strict=strict)
-    if (variable := overriding_variable(wanted.written, os.environ)) is not None:
-        raise UserError(
-            f"cannot set GOPROXY: the environment variable GOPROXY={redacted_value(variable, config)} overrides "
-            "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again; "
-            "to keep using that proxy, first save it with `go env -w GOPROXY=…`"
-        )
-    return GoProxyChange(setting, record, wanted)
-
-
-def apply_goproxy(config: Config, change: GoProxyChange) -> None:
-    """Write the new GOPROXY, and record the old one. Raises UserError."""
-    write_setup_record(config.data, change.wanted)
-    try:
-        _write_and_check(change.setting, change.wanted, config)
-    except UserError:
-        _restore_record(config.data, change.setting, change.record)
-        raise
+        if change.record is not None and change.record.strict and is_node_too_old(change.state):
+            bypass = (
+                "the running node is too old to serve private modules to the `go` command\n"
+                f"hint: restart the node, then run `{suggest('setup --strict')}`"
+            )
+        yield f"warning: {bypass}"
+    if (problem := fallback_problem(config, change.record)) is not None:
+        yield f"warning: {problem}"
 
 
 def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
@@ -182,50 +151,45 @@ def sharing_lines(config: Config) -> list[str]:
     ]
 
 
-def _write_and_check(setting: GoProxySetting, wanted: SetupRecord, config: Config) -> None:
-    current = write_goproxy(setting, wanted.written, os.environ)
-    if current != wanted.written:
-        raise UserError(
-            f"cannot set GOPROXY: `go env GOPROXY` still reports {redacted_value(current, config)}, so something "
-            f"overrides Go's env file\nhint: undo the change with {manual_undo_command(wanted, config, {})}"
-        )
-
-
-def _restore_record(data: Path, setting: GoProxySetting, record: SetupRecord | None) -> None:
-    """Restore the old record if `go` wrote nothing. If that is unknown, keep the new one, which `--undo` needs."""
-    with contextlib.suppress(UserError):
-        if read_goproxy(os.environ).in_file != setting.in_file:
-            return
-        if record is None:
-            delete_setup_record(data)
-        else:
-            write_setup_record(data, record)
-
-
 def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
     """Remove the node from GOPROXY, and the teams' private paths from GOPRIVATE, GONOPROXY and GONOSUMDB.
 
     Paths that p2pmods had already added for a team before `setup` ran stay, unless `everything` is set.
     """
     config = load_settings(flags, show_notices=False)
-    kept = NO_PATTERNS
-    with contextlib.suppress(UserError):  # `_undo_goproxy` reports a damaged record.
-        if not everything and (record := read_setup_record(config.data)) is not None:
-            kept = Patterns(record.team_patterns)
-    for line in route_private(config.data, os.environ, is_only_proxy=False):
-        echo(line)
-    try:
-        _undo_goproxy(config)
-    finally:
-        removed = remove_from_go(config.data, kept, os.environ)
-        goprivate = GoSettings(os.environ).get("GOPRIVATE")
-        if removed and (paths := subtract_patterns(team_patterns(config.data), Patterns(goprivate))):
-            private = f"{goprivate},{paths}".lstrip(",")
-            removed.append(
-                f"warning: `go` can now send your team's private module paths ({paths}) to public servers\n"
-                f"hint: keep them private with `{go_set_command('GOPRIVATE', private)}`"
-            )
-        print_messages(removed)
+    state = read_state(config.data, os.environ)
+    change = plan_removal(config, state, everything=everything)
+    edit = next((edit for edit in change.edits if edit.stage is Stage.PROXY), None)
+    if edit is None:
+        echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
+    else:
+        echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
+    with Rollback() as rollback:
+        apply(change, rollback, os.environ)
+    _print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
+    print_messages(describe_private_edits(change))
+    if state.damage is not None:
+        with contextlib.suppress(OSError):
+            delete_setup_record(config.data)
+        echo(f"warning: {config.data / FILE_NAME} was damaged, so your GOPROXY from before the setup is unknown")
+        echo("hint: if it was not the one above, restore it with `go env -w GOPROXY=…`")
+    if change.added != state.added:
+        with contextlib.suppress(UserError):  # The list of teams may be damaged.
+            print_messages(_exposure_warnings(config.data))
+    if edit is not None and (variable := overriding_variable(change, config)) is not None:
+        raise UserError(
+            f"Go's settings were restored, but the environment variable GOPROXY={variable} overrides them\n"
+            "hint: unset it"
+        )
+
+
+def _exposure_warnings(data: Path) -> Iterator[str]:
+    goprivate = GoSettings(os.environ).get("GOPRIVATE")
+    if paths := subtract_patterns(team_paths(data).private_patterns(), Patterns(goprivate)):
+        yield (
+            f"warning: `go` can now send your team's private module paths ({paths}) to public servers\n"
+            f"hint: keep them private with `{go_set_command('GOPRIVATE', f'{goprivate},{paths}'.lstrip(','))}`"
+        )
 
 
 def is_in_go_settings(data: Path) -> bool:
@@ -233,35 +197,11 @@ def is_in_go_settings(data: Path) -> bool:
     if any(read_added(data).values()) or (data / FILE_NAME).exists():
         return True
     try:
-        config, setting = load_settings({"data": str(data)}, show_notices=False), read_goproxy(os.environ)
-        return value_to_restore(setting, None, _own_addresses(config, None)) != setting.in_file
+        config = load_settings({"data": str(data)}, show_notices=False)
+        edits = plan_removal(config, read_state(data, os.environ), everything=True).edits
     except UserError:  # There is no `go` command, or it has no env file.
         return False
-
-
-def _undo_goproxy(config: Config) -> None:
-    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
-    value = value_to_restore(setting, record, _own_addresses(config, record))
-    if value == setting.in_file:
-        delete_setup_record(config.data)
-        current = redacted_value(setting.effective, config)
-        echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
-        _print_rows([("GOPROXY", current)])
-        return
-    echo(f"Restoring GOPROXY with `{redacted_command(value, config)}`.")
-    current = write_goproxy(setting, value, os.environ)
-    delete_setup_record(config.data)
-    _print_rows([("GOPROXY", redacted_value(current, config))])
-    if (variable := overriding_variable(value or "", os.environ)) is not None:
-        raise UserError(
-            f"Go's settings were restored, but the environment variable GOPROXY={redacted_value(variable, config)} "
-            "overrides them\nhint: unset it"
-        )
-    if value and current != value:
-        raise UserError(
-            f"cannot restore GOPROXY: `go env GOPROXY` reports {redacted_value(current, config)} "
-            f"instead of {redacted_value(value, config)}"
-        )
+    return any(edit.stage is Stage.PROXY for edit in edits)
 
 
 def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
@@ -269,35 +209,37 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     config = load_settings(flags, show_notices=False)
     if (new_port := replacement_port(flags)) is not None:
         config = replace(config, listen=replace(config.listen, port=new_port))
-    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
-    wanted = _plan(config, setting, record, strict=strict)
-    if wanted.token and (record is None or record.token is None):
-        wanted = replace(wanted, written=f"{wanted.node}/TOKEN")  # The real run would create a different token.
-    private = private_settings_to_restore(setting, setting, strict=strict)
+    change = _plan(config, strict=strict)
+    state, wanted = change.state, change.record
+    assert wanted is not None
+    # The real run would create a different token.
+    is_new_token = wanted.strict and not (state.record and state.record.strict)
+    written = f"{wanted.node}/TOKEN" if is_new_token else wanted.written
     if as_json:
-        node_args = ["--data", str(config.data), "--listen", str(config.listen)]
+        node_args, in_file = ["--data", str(config.data), "--listen", str(config.listen)], state.file.get("GOPROXY")
+        lists = private_lists_to_restore(change)
         report: SetupReport = {
-            "goproxy": redacted_value(setting.effective, config),
-            "in_go_env_file": setting.in_file and redacted_value(setting.in_file, config),
-            "set_up": record is not None,
-            "would_be": redacted_value(wanted.written, config),
-            "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *node_args]),
-            "undo": _command(wanted.before, private, config, ["setup", "--undo", *node_args]),
+            "goproxy": redacted_value(state.goproxy, config),
+            "in_go_env_file": in_file and redacted_value(in_file, config),
+            "set_up": state.record is not None,
+            "would_be": redacted_value(written, config),
+            "command": _command(written, {}, config, ["setup", *["--strict"] * strict, *node_args]),
+            "undo": _command(wanted.before, lists, config, ["setup", "--undo", *node_args]),
         }
         echo_json(report)
         return
-    is_done = GoProxyChange(setting, record, wanted).is_done
+    edits = [replace(edit, value=written) if edit.stage is Stage.PROXY else edit for edit in change.edits]
+    commands = [redacted_command(edit, config) for edit in edits] or ["none (already set up)"]
     echo("This is a preview. Nothing was changed.")
     _print_rows(
         [
-            ("Current GOPROXY", redacted_value(setting.effective, config)),
-            ("Command", "none (already set up)" if is_done else redacted_command(wanted.written, config)),
-            ("Undo", manual_undo_command(wanted, config, private)),
+            ("Current GOPROXY", redacted_value(state.goproxy, config)),
+            *(("Command", command) for command in commands),
+            ("Undo", manual_undo_command(change, config)),
         ]
     )
-    if (variable := overriding_variable(wanted.written, os.environ)) is not None:
-        shown = redacted_value(variable, config)
-        echo(f"warning: setup would fail, because the environment variable GOPROXY={shown} overrides `go env -w`")
+    if (variable := overriding_variable(change, config)) is not None:
+        echo(f"warning: setup would fail, because the environment variable GOPROXY={variable} overrides `go env -w`")
         echo("hint: unset it (check your shell's startup files)")
 
 
@@ -311,30 +253,3 @@ def _command(
     is_printable = value is None or redacted_value(value, config) == value
     first, *more = restore_commands({"GOPROXY": value, **others})
     return first if is_printable and not more else ["p2pmods", *fallback_args]
-
-
-def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *, strict: bool) -> SetupRecord:
-    """Return the setup record that `setup` would save, which includes the new GOPROXY."""
-    url = node_url(config)
-    url_with_token = f"{url}/{config.api_token}" if config.api_token else url
-    team_patterns = (
-        record.team_patterns if record else ",".join(dict.fromkeys(chain(*read_added(config.data).values())))
-    )
-    wanted = plan_setup(setting, record, (url, url_with_token), _own_addresses(config, record), strict=strict)
-    return replace(wanted, team_patterns=team_patterns)
-
-
-def node_url(config: Config) -> str:
-    """Return the node's URL for GOPROXY. Raises UsageError for port 0, which changes at every start."""
-    if config.listen.port == 0:
-        raise UsageError(
-            "cannot set GOPROXY: listen has port 0, which changes at every start\n"
-            "hint: set listen to a fixed port in config.toml"
-        )
-    listen = config.listen
-    host = "127.0.0.1" if listen.host in ("0.0.0.0", "::") else str(listen).rpartition(":")[0]  # noqa: S104
-    return f"http://{host}:{listen.port}"
-
-
-def _own_addresses(config: Config, record: SetupRecord | None) -> SelfAddresses:
-    return SelfAddresses(config.listen, record.node if record else None)

@@ -15,10 +15,13 @@ from urllib.parse import quote
 
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
-from p2pmods.cli.client.settings_and_store import data_directory
-from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, team_patterns
+from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.go.editor import Stage, apply, read_added, read_state
+from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
+from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
-from p2pmods.cli.team_plan import team_to_create, team_to_join
+from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.team_plan import exposure_lines, team_to_create, team_to_join
 from p2pmods.cli.terminal.output import HINT, ago, echo, echo_json, hint_lines, plural, split_hint, table
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
@@ -29,19 +32,19 @@ from p2pmods.config.joined_swarms import (
     read_joined_swarms,
 )
 from p2pmods.config.machine_labels import node_label, read_names
-from p2pmods.config.team_patterns import (
-    MAX_PATTERNS_LENGTH,
-    NO_PATTERNS,
-)
+from p2pmods.config.setup_record import strict_token
+from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.gocmd.run_go import find_go
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.gomod.patterns import Patterns
     from p2pmods.reports.mesh import InviteReport, SwarmReport, SwarmsReport
     from p2pmods.reports.rotation import OfflineMember, RotationReport
 
@@ -64,9 +67,9 @@ def create(name: str, data: Path | None, private: str | None) -> None:
     else:
         echo(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
     _print_lines(filter(None, [joined.problem]))
-    _print_shared_patterns(swarm, [*notes, *joined.notes])
+    _print_shared_patterns(directory, swarm, [*notes, *joined.notes])
     if private is not None:
-        _update_go_settings(directory, swarm.patterns)
+        _update_go_settings(directory)
     _print_invite(directory, replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
 
 
@@ -199,8 +202,8 @@ def join(invite_text: str, data: Path | None) -> None:
     else:
         advice = "check that p2pmods is running on the machine that created the invite"
         echo(f"Joined team {swarm.name}, but no teammate is online yet.")
-    _print_shared_patterns(swarm, joined.notes)
-    _update_go_settings(directory, swarm.patterns)
+    _print_shared_patterns(directory, swarm, joined.notes)
+    _update_go_settings(directory)
     _print_lines(hint_lines(advice))
 
 
@@ -240,16 +243,36 @@ def _is_member(directory: Path, name: str) -> bool:
     return any(swarm["name"] == name for swarm in _swarm_reports(directory))
 
 
-def _update_go_settings(directory: Path, new: Patterns) -> None:
-    """Add `new` to Go's private patterns, and remove those that were added for a team that no longer shares them."""
-    _print_lines(remove_from_go(directory, team_patterns(directory), os.environ))
-    _print_lines(route_private(directory, os.environ, is_only_proxy=is_strict(directory, os.environ)))
-    _print_lines(add_to_go(directory, new, os.environ))
+def _update_go_settings(directory: Path) -> None:
+    """Make Go's settings follow the node's teams. A failure is only a warning, because the teams have changed."""
+    teams = team_paths(directory)
+    private = teams.private_patterns()
+    if not (private or any(read_added(directory).values()) or strict_token(directory)) or not find_go(os.environ):
+        return
+    _print_lines(override_warnings(private, os.environ))
+    try:
+        config = load_settings({"data": str(directory)}, show_notices=False)
+        change = plan_for_teams(config, read_state(directory, os.environ), teams)
+        with Rollback() as rollback:
+            apply(change, rollback, os.environ)
+    except UserError as error:
+        cause, advice = split_hint(str(error))
+        if missing := subtract_patterns(private, Patterns(GoSettings(os.environ).get("GOPRIVATE"))):
+            advice = f"add {missing} to GOPRIVATE, so that `go` does not send these paths to public servers"
+        _print_lines([f"warning: failed to update Go's settings: {cause}{HINT}{advice}"])
+        return
+    _print_lines(describe_private_edits(change))
+    for edit in change.edits:
+        if edit.stage is Stage.PROXY:
+            echo(f"Ran `{redacted_command(edit, config)}`, because no team needs strict mode anymore.")
 
 
-def _print_shared_patterns(swarm: PrivateSwarm, notes: list[str]) -> None:
+def _print_shared_patterns(directory: Path, swarm: PrivateSwarm, notes: list[str]) -> None:
     if swarm.patterns:
         echo(f"Private modules shared within the team only: {swarm.patterns}")
+    if swarm.all_patterns:
+        for line in exposure_lines(load_settings({"data": str(directory)}, show_notices=False), swarm):
+            echo(line)
     _print_lines(dict.fromkeys(notes))
 
 
@@ -374,7 +397,7 @@ def leave(name: str, data: Path | None) -> None:
     with connect_to_node(directory) as node:
         node.delete(f"swarms/{name}")
     echo(f"Left team {name} and deleted its secret.")
-    _update_go_settings(directory, NO_PATTERNS)
+    _update_go_settings(directory)
     if _is_member(directory, name):
         echo("warning: the node is still in the team")
         echo(f"hint: remove the team from the `swarm` setting if it is there, then run `{suggest('restart')}`")

@@ -24,7 +24,7 @@ from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, printable
 from p2pmods.store.datadir.inventory import read_inventory
-from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete
+from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
 from p2pmods.suggested_commands import command_line, suggest
 from p2pmods.system.onefile import standalone_binary
 
@@ -66,7 +66,7 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     """
     service_settings = saved_settings()
     directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))
-    used = [directory for directory in directories if directory.is_dir() and any(directory.iterdir())]
+    used = [directory for directory in directories if directory.is_dir() and significant_names(directory)]
     foreign = {directory: reason for directory in used if (reason := reason_not_to_delete(directory)) is not None}
     owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
     # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.

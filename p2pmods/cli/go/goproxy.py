@@ -1,6 +1,6 @@
-"""Put a node first in GOPROXY, and later restore exactly the previous value.
+"""Decide what GOPROXY should be after `setup`, after a change of teams, or without the node, and display it.
 
-Changes are made with `go env -w` and `go env -u`, and checked with `go env`.
+The functions that start with `plan_` return a change for `editor.apply`, and write nothing.
 """
 
 from __future__ import annotations
@@ -8,95 +8,126 @@ from __future__ import annotations
 import os
 import re
 import secrets
-from dataclasses import dataclass
-from pathlib import Path
+from dataclasses import replace
+from enum import Enum, auto
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.go.editor import Stage, Wanted, plan
+from p2pmods.cli.go.goprivate import hides_go_environment
 from p2pmods.config.pattern_normalization import VIA_NODE
-from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord
-from p2pmods.errors import MalformedData, UserError
-from p2pmods.gocmd.run_go import find_go, read_go_env, run_go
+from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.errors import MalformedData, UsageError, UserError
 from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import command_line
-from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from p2pmods.cli.go.editor import Change, Edit, GoState
     from p2pmods.config import Config
+    from p2pmods.config.team_paths import SharedPaths
 
-MAX_ENV_FILE: Final = 1 << 20
 _STRICT_TOKEN: Final = re.compile(r"/[0-9a-f]{32}(?=[,|]|\Z)")
 
 
-@dataclass(frozen=True, slots=True)
-class GoProxySetting:
-    """The current GOPROXY. `effective` is what `go env` reports, and `file` holds all settings in Go's env file."""
+class Mode(Enum):
+    """The node's place in GOPROXY."""
 
-    go: Path
-    effective: str
-    file: Mapping[str, str]
-
-    @property
-    def in_file(self) -> str | None:
-        """GOPROXY in the env file, or None if it is absent."""
-        return self.file.get("GOPROXY")
+    FALLBACK = auto()  # first, before the user's proxies
+    STRICT = auto()  # alone, because the user chose that
+    STRICT_FOR_TEAMS = auto()  # alone, for as long as a team shares private modules
 
 
-def read_goproxy(environ: Mapping[str, str]) -> GoProxySetting:
-    """Return the current GOPROXY. Raises UserError if there is no `go` command or GOENV is off."""
-    go = find_go(environ)
-    if go is None:
-        raise UserError("cannot find the `go` command\nhint: install Go, or add it to PATH")
-    values = read_go_env(go, ["GOPROXY", "GOENV"], environ)
-    file = values.get("GOENV", "")
-    if file in ("", "off"):
-        raise UserError(
-            "cannot change Go's settings: GOENV is off\n"
-            "hint: unset GOENV, or add the node to the GOPROXY environment variable"
-        )
-    return GoProxySetting(go, values.get("GOPROXY", ""), read_env_file(Path(file)))
+def mode_for_teams(state: GoState, *, needs_strict: bool) -> Mode:
+    """Return the mode for a machine whose teams need strict mode or not. The user's own choice of it stays."""
+    if state.setup is not None and state.is_strict:
+        if not state.setup.strict_for_teams:
+            return Mode.STRICT
+        # The user has since routed private paths to the node by hand, so a fallback proxy would receive them.
+        own_list, private = state.saved["GONOPROXY"], Patterns(state.saved["GOPRIVATE"])
+        chosen = subtract_patterns(private, Patterns(",".join(state.added["GOPRIVATE"])))
+        if own_list not in ("", VIA_NODE) and subtract_patterns(chosen, Patterns(own_list)):
+            return Mode.STRICT_FOR_TEAMS
+    return Mode.STRICT_FOR_TEAMS if needs_strict else Mode.FALLBACK
 
 
-def read_env_file(path: Path) -> dict[str, str]:
-    """Parse Go's env file as cmd/go does: NAME=value lines that start with a capital. The last one wins."""
-    try:
-        with open_for_reading(path) as file:
-            text = file.read(MAX_ENV_FILE).decode("utf-8", "surrogateescape")
-    except FileNotFoundError:
-        return {}
-    except OSError as error:
-        raise UserError(f"cannot read Go's settings in {path}: {error.strerror}") from error
-    pairs = (line.removesuffix("\r").partition("=") for line in text.split("\n"))
-    return {name: value for name, equals, value in pairs if equals and "A" <= name[:1] <= "Z"}
-
-
-def plan_setup(
-    setting: GoProxySetting,
-    record: SetupRecord | None,
-    urls: tuple[str, str],
-    own_addresses: SelfAddresses,
-    *,
-    strict: bool,
-) -> SetupRecord:
-    """Return what `setup` should write and record. A repeated setup keeps the original value for `--undo`.
-
-    `urls` are the node's bare URL and the URL that includes the API token, if one is set.
-    """
-    node, with_token = urls
-    if record is not None and setting.in_file == record.written:
-        before, upstream = record.before, record.upstream
+def plan_setup(config: Config, state: GoState, teams: SharedPaths, mode: Mode) -> Change:
+    """Put the node in GOPROXY. A repeated setup keeps the original value for `--undo`. Raises UserError."""
+    if state.damage is not None:  # It may have the only copy of the user's own GOPROXY.
+        raise state.damage
+    old, url, addresses = state.record, node_url(config), _own_addresses(config, state)
+    if state.setup is not None:
+        before, upstream = state.setup.before, state.setup.upstream
     else:
-        before, upstream = (
-            _without_node(setting.in_file, own_addresses),
-            _without_node(setting.effective, own_addresses) or "",
+        before = _without_node(state.file.get("GOPROXY"), addresses)
+        upstream = _without_node(state.goproxy, addresses) or ""
+    earlier = old.team_patterns if old else ",".join(dict.fromkeys(chain(*state.added.values())))
+    record = SetupRecord(url, url, before, upstream, None, earlier, mode is Mode.STRICT_FOR_TEAMS)
+    if mode is Mode.FALLBACK:
+        record = _with_fallback(record, config)
+    else:
+        token = (old.token if old else None) or secrets.token_hex(16)
+        record = replace(record, written=f"{url}/{token}", token=token)
+    return _plan(state, record.written, record, teams)
+
+
+def plan_for_teams(config: Config, state: GoState, teams: SharedPaths) -> Change:
+    """Follow a change of teams. GOPROXY changes only if no team needs the strict mode that was chosen for one."""
+    goproxy, record = state.file.get("GOPROXY"), state.record
+    if record and state.is_strict and mode_for_teams(state, needs_strict=bool(teams.patterns())) is Mode.FALLBACK:
+        record = _with_fallback(record, config)
+        goproxy = record.written
+    return _plan(state, goproxy, record, teams)
+
+
+def plan_removal(config: Config, state: GoState, *, everything: bool) -> Change:
+    """Remove the node and the teams' patterns. Those from before the setup stay, unless `everything` is set."""
+    if state.setup is not None:
+        goproxy = state.setup.before
+    else:
+        goproxy = _without_node(state.file.get("GOPROXY"), _own_addresses(config, state))
+    kept = NO_PATTERNS if everything or state.record is None else Patterns(state.record.team_patterns)
+    return plan(state, Wanted(goproxy, None, kept=kept))
+
+
+def _with_fallback(record: SetupRecord, config: Config) -> SetupRecord:
+    node = f"{record.node}/{config.api_token}" if config.api_token else record.node
+    written = f"{node}|{record.upstream}" if record.upstream else node
+    return replace(record, written=written, token=None, strict_for_teams=False)
+
+
+def _plan(state: GoState, goproxy: str | None, record: SetupRecord | None, teams: SharedPaths) -> Change:
+    via_node = bool(teams.patterns()) and record is not None and record.strict
+    if via_node and state.saved["GONOPROXY"] != VIA_NODE:
+        via_node = not is_node_too_old(state) and not hides_go_environment(os.environ)
+    return plan(state, Wanted(goproxy, record, teams.private_patterns(), via_node=via_node))
+
+
+def is_node_too_old(state: GoState) -> bool:
+    """Return whether the running node does not read the credentials and patterns of `go` processes."""
+    node = find_node(state.data)
+    return node is not None and "commands" not in node.get("status")
+
+
+def node_url(config: Config) -> str:
+    """Return the node's URL for GOPROXY. Raises UsageError for port 0, which changes at every start."""
+    if config.listen.port == 0:
+        raise UsageError(
+            "cannot set GOPROXY: listen has port 0, which changes at every start\n"
+            "hint: set listen to a fixed port in config.toml"
         )
-    if strict:
-        token = (record.token if record else None) or secrets.token_hex(16)
-        return SetupRecord(node, f"{node}/{token}", before, upstream, token)
-    return SetupRecord(node, f"{with_token}|{upstream}" if upstream else with_token, before, upstream, None)
+    listen = config.listen
+    host = "127.0.0.1" if listen.host in ("0.0.0.0", "::") else str(listen).rpartition(":")[0]  # noqa: S104
+    return f"http://{host}:{listen.port}"
+
+
+def _own_addresses(config: Config, state: GoState) -> SelfAddresses:
+    return SelfAddresses(config.listen, state.record.node if state.record else None)
 
 
 def _without_node(value: str | None, own_addresses: SelfAddresses) -> str | None:
@@ -117,16 +148,22 @@ def _without_node(value: str | None, own_addresses: SelfAddresses) -> str | None
     return format_goproxy(kept) if kept else None
 
 
-def value_to_restore(setting: GoProxySetting, record: SetupRecord | None, own_addresses: SelfAddresses) -> str | None:
-    """Return the GOPROXY value for Go's env file without the node, or None if GOPROXY should be removed from it."""
-    if record is not None and setting.in_file == record.written:
-        return record.before
-    return _without_node(setting.in_file, own_addresses)
+def overriding_variable(change: Change, config: Config) -> str | None:
+    """Return this shell's GOPROXY, without secrets, if it overrides the value in Go's env file after `change`."""
+    edited = {**change.state.file, **{edit.name: edit.value for edit in change.edits}}
+    variable = os.environ.get("GOPROXY", "")
+    return redacted_value(variable, config) if variable and variable != edited.get("GOPROXY") else None
 
 
-def go_arguments(value: str | None) -> list[str]:
-    """Return the `go` arguments that write `value` to the env file, or remove GOPROXY from it if `value` is None."""
-    return ["env", "-u", "GOPROXY"] if value is None else ["env", "-w", f"GOPROXY={value}"]
+def require_effect(change: Change, config: Config) -> Change:
+    """Return `change`. Raises UserError if this shell's GOPROXY would override it."""
+    if (variable := overriding_variable(change, config)) is not None:
+        raise UserError(
+            f"cannot set GOPROXY: the environment variable GOPROXY={variable} overrides "
+            "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again; "
+            "to keep using that proxy, first save it with `go env -w GOPROXY=…`"
+        )
+    return change
 
 
 def redacted_value(value: str, config: Config) -> str:
@@ -137,24 +174,25 @@ def redacted_value(value: str, config: Config) -> str:
     return shown
 
 
-def redacted_command(value: str | None, config: Config) -> str:
-    """Return the command for `go_arguments(value)` as a line to display, without secrets."""
-    return command_line("go", *go_arguments(None if value is None else redacted_value(value, config)))
+def redacted_command(edit: Edit, config: Config) -> str:
+    """Return the command that makes an edit, as a line to display, without secrets."""
+    if edit.stage is Stage.PROXY and edit.value:
+        edit = replace(edit, value=redacted_value(edit.value, config))
+    return command_line("go", *edit.arguments)
 
 
-def private_settings_to_restore(
-    before: GoProxySetting, after: GoProxySetting, *, strict: bool
-) -> dict[str, str | None]:
-    """Return the private-path settings that undoing the setup must restore. None means that a setting was absent.
+def private_lists_to_restore(change: Change) -> dict[str, str | None]:
+    """Return the private lists that undoing a setup must restore. None means that a list was absent.
 
     A strict setup also sets GONOPROXY when the user joins a team later, so it is listed even if it is still unset.
     """
-    changed = {name: before.file.get(name) for name in GO_NAMES if before.file.get(name) != after.file.get(name)}
-    if changed.get("GONOPROXY") == VIA_NODE:  # An earlier strict setup wrote this value, not the user.
-        del changed["GONOPROXY"]
-    if strict and after.file.get("GONOPROXY", "") in ("", VIA_NODE):
-        changed["GONOPROXY"] = "" if before.file.get("GONOPROXY") == "" else None
-    return changed
+    file = change.state.file
+    lists = {edit.name: file.get(edit.name) for edit in change.edits if edit.stage is not Stage.PROXY}
+    if file.get("GONOPROXY", "") in ("", VIA_NODE):  # An earlier strict setup wrote that value, not the user.
+        lists.pop("GONOPROXY", None)
+        if change.record is not None and change.record.strict:
+            lists["GONOPROXY"] = "" if file.get("GONOPROXY") == "" else None
+    return lists
 
 
 def restore_commands(values: Mapping[str, str | None]) -> list[list[str]]:
@@ -164,28 +202,14 @@ def restore_commands(values: Mapping[str, str | None]) -> list[list[str]]:
     return [["go", "env", flag, *words] for flag, words in (("-u", removed), ("-w", written)) if words]
 
 
-def manual_undo_command(record: SetupRecord, config: Config, private: Mapping[str, str | None]) -> str:
-    """Return the command line that undoes the setup without p2pmods, and where to find the secrets that it omits.
-
-    `private` is the result of `private_settings_to_restore`.
-    """
-    values = {"GOPROXY": record.before and redacted_value(record.before, config), **private}
+def manual_undo_command(change: Change, config: Config) -> str:
+    """Return the command line that undoes a setup without p2pmods, and where to find the secrets that it omits."""
+    before = change.record.before if change.record else None
+    values = {"GOPROXY": before and redacted_value(before, config), **private_lists_to_restore(change)}
     if os.name == "nt" and len(restore_commands(values)) > 1:
         # cmd and Windows PowerShell share no command separator. An empty value means "unset" to `go`.
         values = {name: value or "" for name, value in values.items()}
     line = " && ".join(command_line(*command) for command in restore_commands(values))
-    if record.before is None or redacted_value(record.before, config) == record.before:
+    if before is None or redacted_value(before, config) == before:
         return line
     return f"{line}   (replace … with the credentials saved in {config.data / FILE_NAME})"
-
-
-def overriding_variable(wanted: str, environ: Mapping[str, str]) -> str | None:
-    """Return the GOPROXY environment variable if it would override `wanted` in Go's env file, or else None."""
-    variable = environ.get("GOPROXY", "")
-    return variable if variable and variable != wanted else None
-
-
-def write_goproxy(setting: GoProxySetting, value: str | None, environ: Mapping[str, str]) -> str:
-    """Write `value` to Go's env file and return what `go env GOPROXY` reports afterward."""
-    run_go(setting.go, go_arguments(value), environ)
-    return read_go_env(setting.go, ["GOPROXY"], environ).get("GOPROXY", "")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.rollback import overwrite
 from p2pmods.config.build_cache_switch import GoflagsEdit
 from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.arguments import GOFLAGS_WORD
@@ -101,15 +102,9 @@ def _read_lines(file: Path) -> list[str]:
 
 
 def _write_lines(file: Path, lines: list[str]) -> None:
-    """Overwrite the file in place, which follows a symbolic link and keeps its mode.
-
-    The file is truncated last, so that a full disk cannot leave it empty.
-    """
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
-        with file.open("r+b" if file.exists() else "wb") as opened:
-            opened.write("\n".join(lines).encode("utf-8", "surrogateescape"))
-            opened.truncate()
+        overwrite(file, "\n".join(lines).encode("utf-8", "surrogateescape"))
     except OSError as error:
         raise UserError(
             f"cannot write {file}: {describe_error(error)}\nhint: make it writable, then try again"

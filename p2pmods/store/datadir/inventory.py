@@ -1,15 +1,19 @@
-"""Summarize a data directory before the user deletes it. This works even while a node is running."""
+"""Summarize a data directory before the user deletes or shares it. This works even while a node is running."""
 
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from p2pmods.gomod.module import FileKind
 from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.index.recovery import walk
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 
@@ -34,10 +38,7 @@ def read_inventory(data: Path) -> Inventory:
     evidence = 0
     with suppress(OSError):
         evidence = sum(1 for _ in layout.evidence.iterdir())
-    # If there is no WAL file, open the index as immutable so that SQLite does not create one.
-    has_wal = layout.index.with_name(f"{layout.index.name}-wal").exists()
-    uri = f"{layout.index.absolute().as_uri()}?mode=ro{'' if has_wal else '&immutable=1'}"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as index:
+    with suppress(sqlite3.Error), closing(_open_index(layout)) as index:
         modules, size = index.execute(
             "SELECT COALESCE(SUM(kind = 'zip'), 0), COALESCE(SUM(size), 0) FROM files WHERE place = 0"
         ).fetchone()
@@ -47,3 +48,20 @@ def read_inventory(data: Path) -> Inventory:
         ).fetchall()
         return Inventory(modules, size, tuple(name for (name,) in published), evidence)
     return Inventory(None, 0, (), evidence)
+
+
+def cached_versions(data: Path, module_cache: Path | None, is_wanted: Callable[[str], bool]) -> Counter[str]:
+    """Count the versions of each wanted module in the store, its pinned files and Go's module cache."""
+    layout, pinned = Layout(data), list[tuple[str, str]]()
+    roots = [layout.modules, *([module_cache / "cache" / "download"] if module_cache else [])]
+    with suppress(sqlite3.Error), closing(_open_index(layout)) as index:
+        pinned = index.execute("SELECT path, version FROM pinned").fetchall()
+    modules = (key.module for root in roots for key, _ in walk(root) if key.kind is not FileKind.INFO)
+    versions = {*pinned, *((module.path, module.version) for module in modules)}
+    return Counter(path for path, _ in versions if is_wanted(path))
+
+
+def _open_index(layout: Layout) -> sqlite3.Connection:
+    # If there is no WAL file, open the index as immutable so that SQLite does not create one.
+    has_wal = layout.index.with_name(f"{layout.index.name}-wal").exists()
+    return sqlite3.connect(f"{layout.index.absolute().as_uri()}?mode=ro{'' if has_wal else '&immutable=1'}", uri=True)

@@ -133,6 +133,11 @@ _KNOWN_NAMES: Final = re.compile(
     r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
     r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"
 )
+# Names that file managers, file systems and editors of config.toml leave in any directory.
+_CLUTTER: Final = re.compile(
+    r"\.DS_Store|\._.+|\.localized|Icon\r|\.directory|(?i:(eh)?thumbs\.db|desktop\.ini)|\.(nfs|fuse_hidden)[0-9a-f]+"
+    r"|[.#]{0,2}config\.toml(~|#|\.sw[a-p]|\.un~|\.bak|\.orig|\.save)?"
+)
 # Names that only p2pmods would create. A directory that has one of these, and nothing outside _KNOWN_NAMES, is a data
 # directory.
 _DISTINCTIVE_NAMES: Final = re.compile(
@@ -148,7 +153,7 @@ def prepare(layout: Layout) -> None:
         _check_directory(layout.data.resolve())
         # If the directory has unrelated files, other users may need them, so only our subdirectories are made
         # private.
-        if all(map(_KNOWN_NAMES.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
+        if all(map(_KNOWN_NAMES.fullmatch, significant_names(layout.data))):
             _make_private(layout.data)
             hide_from_git(layout.data)
         persistent = (layout.modules, layout.pinned, layout.quarantine, layout.evidence, layout.sumdb)
@@ -163,6 +168,12 @@ def prepare(layout: Layout) -> None:
     except OSError as error:
         hint = "\nhint: fix the problem, or choose another directory with `--data`"
         raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{hint}") from error
+
+
+def significant_names(directory: Path) -> list[str]:
+    """Return the sorted names in `directory`, except those that other programs leave everywhere. Raises OSError."""
+    names = sorted(os.listdir(directory))  # noqa: PTH208
+    return [name for name in names if _KNOWN_NAMES.fullmatch(name) or not _CLUTTER.fullmatch(name)]
 
 
 def _make_directory(directory: Path) -> bool:
@@ -251,7 +262,7 @@ def reason_not_to_delete(data: Path) -> str | None:
     if data.is_symlink():
         command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
         return f"because it is a symbolic link\nhint: to delete its target, run `{command}`"
-    names = sorted(os.listdir(data))  # noqa: PTH208
+    names = significant_names(data)
     is_used = any(map(_DISTINCTIVE_NAMES.fullmatch, names))
     if foreign := [name for name in names if not _KNOWN_NAMES.fullmatch(name)]:
         more = f" and {len(foreign) - 3} more" if len(foreign) > 3 else ""

@@ -15,6 +15,7 @@ import trio
 
 from p2pmods.cli.commands.build_cache import turn_on
 from p2pmods.cli.go import trimpath
+from p2pmods.cli.rollback import Rollback
 from p2pmods.config.build_cache_switch import is_on
 from tests.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import p2pmods, p2pmods_in_process
@@ -123,15 +124,16 @@ def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, mo
         p2pmods_in_process("build-cache", "on", *before, env=env)
     for name, value in env.items():
         monkeypatch.setenv(name, value)
-    expected, revert = state(), turn_on(switch.parent, trimpath=True)
+    expected, rollback = state(), Rollback()
+    turn_on(switch.parent, rollback, trimpath=True)
     assert is_on(switch.parent)
     assert (tmp_path / "env").read_text() == "GOFLAGS=-mod=mod -trimpath\n"
-    revert()
+    assert rollback.run() == []
     assert state() == expected
     if not before:
         monkeypatch.setattr("p2pmods.cli.commands.build_cache.add_trimpath", interrupt)
-        with pytest.raises(KeyboardInterrupt):
-            turn_on(switch.parent, trimpath=True)
+        with pytest.raises(KeyboardInterrupt), rollback:
+            turn_on(switch.parent, rollback, trimpath=True)
         assert state() == expected
 
 

@@ -7,6 +7,7 @@ import json
 import os
 import socket
 import sys
+import tempfile
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +16,7 @@ import trio
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands import init
-from p2pmods.cli.go.goproxy import read_env_file
+from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.module import ModuleVersion
@@ -194,13 +195,88 @@ async def test_join_succeeds_alone_and_the_build_cache_needs_its_own_yes(
     machine: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann = machine()
-    answer(monkeypatch, "y\n\n")
+    answer(monkeypatch, "y\ny\n\n")
     done = await ann.run("join", INVITE)
     assert (done.status, "no teammate is online" in done.out) == (0, True)
     assert "Share compiled packages? [y/N]" in done.err
     assert not (ann.data / "build-cache.json").exists()
     assert "standard library and dependencies" in await ann.set_up("join", INVITE, "--build-cache")
     assert read_env_file(ann.goenv)["GOFLAGS"] == "-modcacherw -trimpath"
+
+
+def cache_secret(machine: Machine) -> None:
+    """Put a private module into the machine's own module cache."""
+    cache = machine.home / "modcache"
+    machine.env |= {"GOMODCACHE": str(cache), "P2PMODS_MODULE_CACHE": str(cache)}
+    directory = cache / "cache" / "download" / SECRET.path / "@v"
+    directory.mkdir(parents=True)
+    (directory / f"{SECRET.version}.mod").write_text(f"module {SECRET.path}\n")
+    (directory / f"{SECRET.version}.info").write_text(
+        json.dumps({"Version": SECRET.version, "Origin": {"VCS": "git"}})
+    )
+
+
+async def test_private_modules_are_served_only_after_a_separate_yes(
+    machine: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def join(answers: str) -> str:
+        answer(monkeypatch, answers)
+        done = await bob.run("join", invite)
+        assert done.status == 0, done
+        return done.out + done.err
+
+    async def is_served() -> bool:
+        """Return whether a teammate without access to Git gets the file."""
+        env = {**os.environ, **ann.env, "GIT_ALLOW_PROTOCOL": "none", "GOMODCACHE": tempfile.mkdtemp(dir=ann.home)}
+        command = ["go", "list", "-m", "-json", str(SECRET)]
+        return not (await trio.run_process(command, env=env, cwd=ann.home, check=False)).returncode
+
+    ann, bob = machine("ann"), machine("bob")
+    cache_secret(bob)
+    invite = (await ann.set_up("init", "office", "--private", "github.com/corp")).splitlines()[-1]
+    asked = await join("y\n\n\n")
+    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "overrides GOPROXY", "team office? [y/N]"):
+        assert fact in asked
+    declined = read_env_file(bob.goenv)
+    assert (declined["GOPRIVATE"], "GONOPROXY" in declined, "|" in declined["GOPROXY"]) == (
+        "github.com/corp",
+        False,
+        True,
+    )
+    assert not await is_served()
+
+    invite = (await ann.run("swarm", "rotate", "office")).out.splitlines()[-1]
+    assert (await bob.run("restart")).status == 0
+    assert "does not share github.com/corp" in await bob.set_up("join", invite), "--yes does not overrule a no"
+    assert json.loads((await bob.run("offered", "--json")).out)["private"] == []
+    assert parse_invite((await bob.run("swarm", "invite", "office")).out.splitlines()[-1]).patterns
+
+    await join("y\n")
+    assert read_env_file(bob.goenv)["GONOPROXY"] == "p2pmods"
+    assert await is_served()
+    assert "[Y/n]" in await join("n\n")
+    assert read_env_file(bob.goenv) == declined
+    assert json.loads((await bob.run("offered", "--json")).out)["private"] == []
+
+
+async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    ann = machine()
+    cache_secret(ann)
+    ann.goenv.write_text(f"{ann.goenv.read_text()}GOPRIVATE=github.com/corp\n")
+    for answers, patterns in (("y\n\n\n", ""), ("y\n", "github.com/corp")):
+        answer(monkeypatch, answers)
+        done = await ann.run("init", "office")
+        assert str(parse_invite(done.out.splitlines()[-1]).patterns) == patterns
+        assert ("GONOPROXY" in read_env_file(ann.goenv)) == bool(patterns)
+    for command in (
+        ["init", "office", "--yes"],
+        ["init", "office", "--private", "github.com/corp"],
+        ["swarm", "create", "office"],
+    ):
+        done = await ann.run(*command)
+        assert (f"{SECRET.path} (1 version)" in done.out, "Share private" in done.err) == (True, False)
+    assert (await ann.run("swarm", "leave", "office")).status == 0
+    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.world.upstream.url}")
 
 
 @pytest.mark.usefixtures("impatient")

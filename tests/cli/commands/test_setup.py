@@ -13,10 +13,9 @@ import pytest
 
 from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.commands import setup as setup_command
-from p2pmods.cli.go.goprivate import add_to_go, route_private
-from p2pmods.cli.go.goproxy import read_env_file
+from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
+from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import command_line, quoted
@@ -332,8 +331,10 @@ def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Pa
     data.mkdir()
     write_joined_swarms(data, [team] if joins == "before" else [])
     printed = p2pmods_in_process("setup", "--strict").out
-    write_joined_swarms(data, [team])
-    route_private(data, os.environ, is_only_proxy=True)
+    if joins == "after":  # The paths are the user's own, so that joining changes only GONOPROXY.
+        subprocess.run(["go", "env", "-w", "GOPRIVATE=*.corp.example"], check=True)
+        expected["GOPRIVATE"] = "*.corp.example"
+        assert p2pmods_in_process("swarm", "join", format_invite(team)).status == 0
     subprocess.run(printed.partition("without p2pmods:")[2].splitlines()[0], shell=True, check=True)
     assert read_env_file(env_file) == expected
 
@@ -347,9 +348,7 @@ def test_print_shows_the_complete_undo_of_a_strict_setup(env_file: Path) -> None
 
 def test_undo_keeps_the_private_paths_that_were_there_before_the_setup(data: Path, env_file: Path) -> None:
     team = PrivateSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
-    data.mkdir()
-    write_joined_swarms(data, [team])
-    add_to_go(data, team.patterns, os.environ)
+    assert p2pmods_in_process("swarm", "join", format_invite(team)).status == 0
     for command in (["setup", "--strict"], ["setup", "--strict"], ["setup", "--undo"]):
         assert p2pmods_in_process(*command).status == 0
     assert read_env_file(env_file) == {"GOPRIVATE": "*.corp.example"}

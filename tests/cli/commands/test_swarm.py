@@ -228,7 +228,7 @@ async def test_join_warns_of_a_variable_that_overrides_go_settings(
     assert "hint: add git.corp.example to GOPRIVATE" in joined.out
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
     off = await bob.run("swarm", "join", invite, **{**go_env, "GOENV": "off"})
-    assert "hint: set GOPRIVATE=git.corp.example" in off.out
+    assert "hint: add git.corp.example to GOPRIVATE" in off.out
 
 
 async def test_pattern_that_matches_a_known_public_module_is_rejected(

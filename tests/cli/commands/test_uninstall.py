@@ -37,7 +37,12 @@ def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
     (programs / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
-    return {"GOENV": str(home / "goenv"), "GOPROXY": "", "P2PMODS_LISTEN": "127.0.0.1:4444"}
+    return {
+        "GOENV": str(home / "goenv"),
+        "GOPROXY": "",
+        "P2PMODS_LISTEN": "127.0.0.1:4444",
+        "HTTPS_PROXY": "http://127.0.0.1:9",
+    }
 
 
 def files_below(home: Path) -> set[str]:
@@ -129,6 +134,13 @@ def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
     assert done.status == 1
     assert f"did not remove {data} because {reason}" in done.err
     assert files_below(home) == before
+
+
+def test_files_that_file_managers_and_editors_leave_do_not_protect_the_directory(home: Path) -> None:
+    data = make_data(home / "data")
+    for name in (".DS_Store", "._swarms.json", "Thumbs.db", "Desktop.ini", "config.toml~", ".config.toml.swp"):
+        (data / name).touch()
+    assert (p2pmods_in_process("uninstall", "--yes", "--data", data).status, data.exists()) == (0, False)
 
 
 @pytest.mark.posix("symbolic links")

@@ -1,0 +1,252 @@
+"""The one editor of Go's settings: read them, plan the edits that a command needs, and apply all of them or none.
+
+`go` may run between any two edits, and this process may be killed there. The order of the edits therefore keeps
+private paths private at every step:
+
+1. Edits that hide more: new private patterns, and the removal of GONOPROXY=p2pmods.
+2. GOPROXY.
+3. Edits that hide less: GONOPROXY=p2pmods, which is safe only once the node is the only proxy, and dropped patterns.
+
+Two records make the edits reversible. DATA/setup.json has the earlier GOPROXY, and DATA/go-private.json has the
+patterns that were added for teams.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from enum import IntEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.config import setup_record
+from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.private_lists import GO_NAMES
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
+from p2pmods.errors import UserError, describe_error
+from p2pmods.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
+from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, parse_env_file
+from p2pmods.gomod.goproxy import redact_goproxy
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.system.files import open_for_reading
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from p2pmods.cli.rollback import Rollback
+    from p2pmods.config.setup_record import SetupRecord
+
+ADDED_FILE: Final = "go-private.json"
+
+
+@dataclass(frozen=True, slots=True)
+class GoState:
+    """Go's settings, and the records of what the node on `data` has changed in them.
+
+    `goproxy` is what `go env` reports, and `file` has the settings in `env_file`. `saved` has the three private lists
+    without this shell's variables. If the setup record is damaged, `record` is None and `damage` is the error.
+    """
+
+    data: Path
+    go: Path
+    env_file: Path
+    goproxy: str
+    file: Mapping[str, str]
+    saved: Mapping[str, str]
+    added: Mapping[str, list[str]]
+    record: SetupRecord | None
+    damage: UserError | None = None
+
+    @property
+    def setup(self) -> SetupRecord | None:
+        """The record, unless the user has changed GOPROXY since it was written."""
+        return self.record if self.record and self.file.get("GOPROXY") == self.record.written else None
+
+    @property
+    def is_strict(self) -> bool:
+        return self.setup is not None and self.setup.strict
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """The settings that a command asks for.
+
+    `goproxy` is the value for Go's env file, or None to remove it, and `record` is the setup record afterward.
+    `private` must be in Go's private lists. Patterns that were added earlier are removed, unless `private` or `kept`
+    matches them. `via_node` asks for GONOPROXY=p2pmods, which is granted only in strict mode.
+    """
+
+    goproxy: str | None
+    record: SetupRecord | None
+    private: Patterns = NO_PATTERNS
+    kept: Patterns = NO_PATTERNS
+    via_node: bool = False
+
+
+class Stage(IntEnum):
+    """When an edit is made. See the module's docstring."""
+
+    HIDE = 1
+    PROXY = 2
+    REVEAL = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Edit:
+    """A change to one setting in Go's env file. `value` is None to remove it."""
+
+    stage: Stage
+    name: str
+    value: str | None
+
+    @property
+    def arguments(self) -> list[str]:
+        """The arguments of the `go` command that makes the change."""
+        return ["env", "-u", self.name] if self.value is None else ["env", "-w", f"{self.name}={self.value}"]
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The edits to `state` in their order, and the two records afterward."""
+
+    state: GoState
+    edits: tuple[Edit, ...]
+    record: SetupRecord | None
+    added: Mapping[str, list[str]]
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.edits and self.record == self.state.record
+
+
+def read_state(data: Path, environ: Mapping[str, str]) -> GoState:
+    """Return the current state. Raises UserError if there is no `go` command or GOENV is off."""
+    go = find_go(environ)
+    if go is None:
+        raise UserError("cannot find the `go` command\nhint: install Go, or add it to PATH")
+    values = read_go_env(go, ["GOPROXY", "GOENV"], environ)
+    if values.get("GOENV", "") in ("", "off"):
+        raise UserError(
+            "cannot change Go's settings: GOENV is off\n"
+            "hint: unset GOENV, or add the node to the GOPROXY environment variable"
+        )
+    record, damage = None, None
+    try:
+        record = setup_record.read_setup_record(data)
+    except UserError as error:
+        damage = error
+    file, settings = Path(values["GOENV"]), saved_settings(environ)
+    saved = {name: settings.get(name) for name in GO_NAMES}
+    goproxy = values.get("GOPROXY", "")
+    return GoState(data, go, file, goproxy, read_env_file(file), saved, read_added(data), record, damage)
+
+
+def saved_settings(environ: Mapping[str, str]) -> GoSettings:
+    """Return Go's settings without this shell's GOPROXY and private lists."""
+    return GoSettings({**environ, **dict.fromkeys(("GOPROXY", *GO_NAMES), "")})
+
+
+def read_env_file(path: Path) -> dict[str, str]:
+    """Return the settings in Go's env file, which may be missing. Raises UserError."""
+    try:
+        with open_for_reading(path) as file:
+            return parse_env_file(file.read(MAX_ENV_FILE_SIZE))
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise UserError(f"cannot read Go's settings in {path}: {error.strerror}") from error
+
+
+def read_added(data: Path) -> dict[str, list[str]]:
+    """Return the patterns that were added to each private list. A missing or damaged record has none."""
+    try:
+        with open_for_reading(data / ADDED_FILE) as file:
+            record = json.loads(file.read(MAX_ENV_FILE_SIZE))
+        return {name: [str(pattern) for pattern in record.get(name, [])] for name in GO_NAMES}
+    except (OSError, ValueError, TypeError, AttributeError, RecursionError):
+        return {name: [] for name in GO_NAMES}
+
+
+def plan(state: GoState, wanted: Wanted) -> Change:
+    """Return the change that leads from `state` to `wanted`. Nothing is read or written."""
+    record = wanted.record
+    is_strict = record is not None and record.strict and wanted.goproxy == record.written
+    edits = [] if wanted.goproxy == state.file.get("GOPROXY") else [Edit(Stage.PROXY, "GOPROXY", wanted.goproxy)]
+    added = {}
+    for name in GO_NAMES:
+        old = state.saved[name]
+        ours = [item for item in state.added[name] if wanted.private.matches(item) or wanted.kept.matches(item)]
+        rest = ",".join(item for item in old.split(",") if item in ours or item not in state.added[name])
+        new = list(split_patterns(_missing_patterns(state, name, rest, wanted.private, is_strict=is_strict)))
+        value = ",".join(filter(None, [rest, *new]))
+        stage = Stage.HIDE if new else Stage.REVEAL
+        if name == "GONOPROXY" and value in ("", VIA_NODE):
+            value = VIA_NODE if wanted.via_node and is_strict else ""
+            stage = Stage.REVEAL if value else Stage.HIDE
+        added[name] = list(dict.fromkeys([*ours, *new]))
+        if value != old:
+            edits.append(Edit(stage, name, value or None))
+    return Change(state, tuple(sorted(edits, key=lambda edit: edit.stage)), record, added)
+
+
+def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, *, is_strict: bool) -> Patterns:
+    """Return the patterns to add to the list `name`, which is `value`, so that `go` keeps `private` to itself."""
+    missing = subtract_patterns(private, Patterns(value))
+    if name == "GOPRIVATE":
+        return missing
+    if not value:  # The other two lists default to GOPRIVATE.
+        return NO_PATTERNS
+    if name == "GONOSUMDB":
+        return missing
+    if is_strict or value == VIA_NODE:
+        return NO_PATTERNS
+    # Paths in GOPRIVATE that GONOPROXY omits are meant to come from a corporate proxy. That does not apply to those
+    # that were added in strict mode, in which GONOPROXY did not need them.
+    ours = state.added["GOPRIVATE"] if state.is_strict else []
+    chosen = ",".join(item for item in state.saved["GOPRIVATE"].split(",") if item not in ours)
+    return subtract_patterns(missing, Patterns(chosen))
+
+
+def apply(change: Change, rollback: Rollback, environ: Mapping[str, str]) -> None:
+    """Make the edits and save the records, after telling `rollback` how to undo that. Raises UserError."""
+    state, data = change.state, change.state.data
+    if change.is_empty and change.added == state.added:
+        return
+    try:
+        rollback.keep_go_file(state.env_file, records=[data / setup_record.FILE_NAME, data / ADDED_FILE])
+        # The records must cover every edit that has been made, even if this process is killed.
+        if change.record is not None and change.record != state.record:
+            setup_record.write_setup_record(data, change.record)
+        both = {name: list(dict.fromkeys([*state.added[name], *change.added[name]])) for name in GO_NAMES}
+        if both != state.added:
+            write_private_json(data / ADDED_FILE, both)
+        go = _working_go(state.go, environ)
+        for edit in change.edits:
+            run_go(go, edit.arguments, environ)
+            if edit.stage is Stage.PROXY and edit.value:
+                _check_goproxy(go, edit.value, environ)
+        if both != change.added:
+            write_private_json(data / ADDED_FILE, change.added)
+        if change.record is None and state.record is not None:
+            setup_record.delete_setup_record(data)
+    except OSError as error:
+        raise UserError(f"cannot change {error.filename or data}: {describe_error(error)}") from error
+
+
+def _working_go(go: Path, environ: Mapping[str, str]) -> Path:
+    """Return `go`, unless it is a version manager's script that does not work in this directory."""
+    try:
+        run_go(go, ["env", "GOENV"], environ)
+    except UserError:
+        return find_real_go(environ) or go
+    return go
+
+
+def _check_goproxy(go: Path, value: str, environ: Mapping[str, str]) -> None:
+    current = read_go_env(go, ["GOPROXY"], {**environ, "GOPROXY": ""}).get("GOPROXY", "")
+    if current != value:
+        raise UserError(
+            f"cannot set GOPROXY: `go env GOPROXY` still reports {redact_goproxy(current)}\n"
+            f"hint: check whether {go} is a script that overrides Go's settings"
+        )

@@ -1,0 +1,79 @@
+"""Detect a GOPROXY with which `go` cannot reach the checksum database while the node is stopped.
+
+`go` connects to the database itself only if every proxy responds "not found" to `/sumdb/NAME/supported`, or if the
+list reaches `direct` (dbClient.initBase and TryProxies in cmd/go). A refused connection to the node outranks a later
+404, so `go` gives up. No setting avoids that: `direct` bypasses the proxy's blocks, and a URL in GOSUMDB bypasses
+either the node, which verifies modules offline, or the database.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.cli.service.activation import held_address
+from p2pmods.errors import MalformedData, NotFound, SourceError
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.gomod.goproxy import parse_goproxy
+from p2pmods.gomod.gosumdb import PUBLIC_NAME, parse_gosumdb
+from p2pmods.problems import Problem
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from p2pmods.config import Config
+    from p2pmods.config.setup_record import SetupRecord
+
+PROBE_TIMEOUT: Final = 3.0  # Seconds for all proxies together.
+
+
+def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | None:
+    """Return a warning if the fallback proxies are known not to serve the checksum database. This asks them.
+
+    There is no problem if the service manager holds the port, because a request then starts the node.
+    """
+    if record is None or record.strict or config.offline or held_address(config.data) is not None:
+        return None
+    go = GoSettings(os.environ)
+    try:
+        steps, sumdb = parse_goproxy(record.upstream), parse_gosumdb(go.get("GOSUMDB") or PUBLIC_NAME)
+    except MalformedData:
+        return None
+    urls = [step.url for step in steps if step.url is not None]
+    if not urls or steps[-1].kind == "direct" or sumdb is None or sumdb.url is not None:
+        return None
+    if not trio.run(_is_not_found, urls, f"sumdb/{sumdb.name}/supported", go):
+        return None
+    return Problem(
+        f"while the node is stopped, `go` cannot verify a module that is not in go.sum yet, because "
+        f"{steps[0].redacted} does not serve the checksum database",
+        f"keep the node running, or ask the proxy's administrator to serve {sumdb.name}",
+    )
+
+
+async def _is_not_found(urls: Sequence[str], path: str, go: GoSettings) -> bool:
+    """Return whether every proxy responds in time that it does not have `path`."""
+    # Imported late, because they are slow to load and most lists end in `direct`.
+    from p2pmods.upstream.file_url import file_path
+    from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+    from p2pmods.upstream.net.circuit_breaker import HostReachability
+    from p2pmods.upstream.proxy.client import ProxyClient
+
+    client = ProxyClient(HostReachability(), limits=UpstreamLimits(), goauth=partial(go.get, "GOAUTH"))
+
+    async def is_missing(url: str) -> bool:
+        try:
+            if url.startswith("file:"):
+                return not await trio.Path(file_path(url, path)).exists()
+            await client.get(url, path, ResourceKind.SUMDB)
+        except (SourceError, OSError) as error:
+            return isinstance(error, NotFound)
+        return False
+
+    with closing(client), trio.move_on_after(PROBE_TIMEOUT):
+        return all([await is_missing(url) for url in urls])
+    return False

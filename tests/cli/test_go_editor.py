@@ -1,0 +1,182 @@
+"""Tests that Go's settings change in an order that leaks no private path, completely or not at all."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from types import SimpleNamespace
+from typing import TYPE_CHECKING
+
+import pytest
+
+from p2pmods.cli.go import editor, environment_probe, goprivate
+from p2pmods.cli.go.editor import read_env_file
+from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.errors import UserError
+from p2pmods.gomod.patterns import Patterns
+from tests.cli.runner import p2pmods_in_process
+from tests.cli.world import World
+from tests.config.teams import write_joined_swarms
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+pytestmark = pytest.mark.go
+
+PROXY = "https://corp.example,direct"
+OFFICE = PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example"))
+LAB = PrivateSwarm("lab", b"\1" * 32, patterns=Patterns("lab.example"))
+
+
+class Go:
+    """Go's env file, and its content after each edit. The edit with the number `fails_at` fails."""
+
+    def __init__(self, home: Path) -> None:
+        self.file, self.data = home / "goenv", home / "data"
+        self.file.write_text(f"GOPROXY={PROXY}\n")
+        self.history: list[dict[str, str]] = []
+        self.fails_at: int | None = None
+
+    @property
+    def values(self) -> dict[str, str]:
+        return read_env_file(self.file)
+
+    def run(self, *arguments: str) -> str:
+        done = p2pmods_in_process(*arguments)
+        assert done.status == 0, done
+        return done.out
+
+    def join_as_init_does(self, *teams: PrivateSwarm) -> None:
+        self.data.mkdir()
+        write_joined_swarms(self.data, list(teams))
+        self.run("setup", "--strict")
+        record = self.data / "setup.json"
+        record.write_text(json.dumps({**json.loads(record.read_text()), "strict_for_teams": True}))
+
+
+@pytest.fixture
+def go(home: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> Go:
+    found, run_go = Go(home), editor.run_go
+
+    def recording(program: Path, arguments: Sequence[str], environ: dict[str, str]) -> str:
+        is_edit = arguments[1] in ("-w", "-u")
+        if is_edit and len(found.history) == found.fails_at:
+            raise UserError("`go env` failed")
+        output = run_go(program, arguments, environ)
+        found.history += [found.values] * is_edit
+        return output
+
+    monkeypatch.setattr(editor, "run_go", recording)
+    monkeypatch.setenv("GOENV", str(found.file))
+    monkeypatch.setenv("P2PMODS_DATA", str(found.data))
+    monkeypatch.setenv("P2PMODS_LISTEN", "127.0.0.1:9")
+    monkeypatch.setenv("P2PMODS_MESH", "off")
+    return found
+
+
+def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(go: Go) -> None:
+    go.join_as_init_does(OFFICE, LAB)
+    go.run("swarm", "leave", "office")
+    assert (go.values["GONOPROXY"], PROXY in go.values["GOPROXY"]) == ("p2pmods", False)
+    assert "no team needs strict mode" in go.run("swarm", "leave", "lab")
+    assert go.values == {"GOPROXY": f"http://127.0.0.1:9|{PROXY}"}
+    assert "GOPRIVATE" in go.history[0]
+    assert not any("GONOPROXY" in values and PROXY in values["GOPROXY"] for values in go.history)
+    go.run("setup", "--undo")
+    assert go.values == {"GOPROXY": PROXY}
+
+
+@pytest.mark.parametrize("reason", ["chosen later", "unrecorded", "own GONOPROXY"])
+def test_strict_mode_that_the_user_may_rely_on_stays(go: Go, reason: str) -> None:
+    go.join_as_init_does(OFFICE)
+    record = go.data / "setup.json"
+    if reason == "chosen later":
+        go.run("setup", "--strict")
+    elif reason == "unrecorded":
+        record.write_text(record.read_text().replace("strict_for_teams", "unknown"))
+    else:
+        go.file.write_text(f"{go.file.read_text()}GONOPROXY=none\nGOPRIVATE=git.corp.example,mine.example\n")
+    strict = go.values["GOPROXY"]
+    go.run("swarm", "leave", "office")
+    assert go.values["GOPROXY"] == strict
+    assert go.values.get("GONOPROXY") != "p2pmods"
+
+
+def test_own_gonoproxy_gets_the_team_paths_before_a_fallback_is_added(go: Go) -> None:
+    go.file.write_text(f"GOPROXY={PROXY}\nGONOPROXY=mine.example\n")
+    go.run("setup", "--strict")
+    go.run("swarm", "join", format_invite(OFFICE))
+    go.history.clear()
+    go.run("setup")
+    assert [values["GONOPROXY"] for values in go.history] == ["mine.example,git.corp.example"] * 2
+
+
+@pytest.mark.parametrize("fails_at", [1, 2])
+def test_a_failed_edit_undoes_the_earlier_ones(go: Go, fails_at: int) -> None:
+    go.data.mkdir()
+    write_joined_swarms(go.data, [OFFICE])
+    go.fails_at = fails_at
+    assert p2pmods_in_process("setup", "--strict").status == 1
+    assert (go.file.read_text(), list(go.data.glob("[gs][oe]*.json"))) == (f"GOPROXY={PROXY}\n", [])
+
+
+def test_print_lists_every_edit_in_order(go: Go) -> None:
+    go.data.mkdir()
+    write_joined_swarms(go.data, [OFFICE])
+    lines = [line for line in go.run("setup", "--strict", "--print").splitlines() if "Command" in line]
+    assert [line.partition("=")[0].split()[-1].strip("'\"") for line in lines] == [
+        "GOPRIVATE",
+        "GOPROXY",
+        "GONOPROXY",
+    ]
+
+
+@pytest.mark.parametrize("name", ["go-private.json", "swarms.json", "build-cache.json"])
+def test_uninstall_removes_the_node_despite_a_damaged_file(go: Go, name: str) -> None:
+    go.join_as_init_does(OFFICE)
+    (go.data / name).write_bytes(b"\xff{")
+    assert ("was damaged" in go.run("uninstall", "--yes")) == (name == "setup.json")
+    assert (go.data.exists(), "GONOPROXY" in go.values) == (False, False)
+    assert go.values.get("GOPROXY") == (None if name == "setup.json" else PROXY)
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_on_macos_private_modules_use_the_node_if_it_can_read_the_environment_of_go(
+    go: Go, monkeypatch: pytest.MonkeyPatch, is_hidden: bool
+) -> None:
+    if sys.platform == "darwin" and not environment_probe.can_read_go_environment(os.environ):
+        pytest.skip("this `go` is a restricted binary")
+    monkeypatch.setattr(goprivate, "sys", SimpleNamespace(platform="darwin"))
+    if is_hidden:
+        monkeypatch.setattr("psutil.Process.environ", lambda _process: {})
+    go.run("swarm", "join", format_invite(OFFICE))
+    assert ("macOS hides" in go.run("setup", "--strict")) == is_hidden
+    assert ("GONOPROXY" in go.values) != is_hidden
+
+
+@pytest.mark.parametrize(
+    ("goproxy", "gosumdb", "flags", "is_reported"),
+    [
+        ("{proxy}/lacking", "", [], True),
+        ("{directory},off", "", [], True),
+        ("{proxy}/lacking,{proxy}", "", [], False),
+        ("{proxy}/lacking,direct", "", [], False),
+        ("{proxy}/lacking", "off", [], False),
+        ("{proxy}/lacking", "{key} {proxy}", [], False),
+        ("{proxy}/lacking", "", ["--strict"], False),
+    ],
+)
+async def test_setup_reports_fallback_proxies_that_do_not_serve_the_checksum_database(
+    go: Go, home: Path, goproxy: str, gosumdb: str, flags: list[str], is_reported: bool
+) -> None:
+    world = World(home)
+    async with world.upstream.running():
+        key = world.env["GOSUMDB"].split()[0]
+        names = {"proxy": world.upstream.url, "directory": home.as_uri(), "key": key}
+        go.file.write_text(f"GOPROXY={goproxy.format(**names)}\n")
+        env = {"GOENV": str(go.file), "GOPROXY": "", "P2PMODS_LISTEN": "127.0.0.1:9"}
+        done = await world.p2pmods("setup", *flags, **env, GOSUMDB=gosumdb.format(**names) or key)
+    assert (done.status, "does not serve the checksum database" in done.out) == (0, is_reported), done
+    assert go.values["GOPROXY"].endswith("direct") == goproxy.endswith("direct")
