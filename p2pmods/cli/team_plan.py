@@ -75,8 +75,9 @@ def team_to_create(
     if swarm != existing.get(name):
         others = [team for team in existing.values() if team.name != name]
         notes += SharedPaths(swarms=(*others, swarm)).pattern_warnings(name)
-        for other in others:
-            swarm = replace(swarm, patterns=subtract_patterns(swarm.patterns, other.patterns))
+        for other in others:  # GOPRIVATE also has the patterns that joining the other teams added.
+            taken = other.all_patterns if private is None else other.patterns
+            swarm = replace(swarm, patterns=subtract_patterns(swarm.patterns, taken))
     return swarm, notes
 
 

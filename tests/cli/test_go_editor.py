@@ -12,7 +12,7 @@ import pytest
 
 from p2pmods.cli.go import editor, environment_probe, goprivate
 from p2pmods.cli.go.editor import read_env_file
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, parse_invite
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from tests.cli.runner import p2pmods_in_process
@@ -120,6 +120,14 @@ def test_a_failed_edit_undoes_the_earlier_ones(go: Go, fails_at: int) -> None:
     go.fails_at = fails_at
     assert p2pmods_in_process("setup", "--strict").status == 1
     assert (go.file.read_text(), list(go.data.glob("[gs][oe]*.json"))) == (f"GOPROXY={PROXY}\n", [])
+
+
+def test_a_new_team_does_not_inherit_the_paths_that_are_withheld_from_another(go: Go) -> None:
+    go.data.mkdir()
+    write_joined_swarms(go.data, [OFFICE.with_patterns(OFFICE.patterns, is_shared=False)])
+    go.run("setup", "--strict")
+    assert (go.values["GOPRIVATE"], "GONOPROXY" in go.values) == ("git.corp.example", False)
+    assert not parse_invite(go.run("swarm", "create", "lab").splitlines()[-1]).all_patterns
 
 
 def test_print_lists_every_edit_in_order(go: Go) -> None:
