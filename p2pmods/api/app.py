@@ -12,7 +12,7 @@ from p2pmods.api.routes import CACHED_ONLY, BadRoute, FileRoute, NodeRoute, Sumd
 from p2pmods.api.sessions import Access, SessionRegistry
 from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.config.tokens import API_TOKEN_NAME
-from p2pmods.errors import MalformedData
+from p2pmods.errors import MalformedData, printable
 from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
 
@@ -79,7 +79,10 @@ class App:
         """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
         if is_host_allowed(headers.get("host"), self._hosts):
             return None
-        return text(421, "host name not allowed\nhint: add it to the node's allowed_hosts setting")
+        host = printable(headers.get("host", ""))
+        return text(
+            421, f'host name not allowed: "{host}"\nhint: add it, without a port, to the allowed_hosts setting'
+        )
 
     @staticmethod
     def is_urgent(head: bytes) -> bool:
@@ -180,12 +183,13 @@ class App:
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its token."""
         candidate, rest = _split_token(path)
+        is_remote = self._is_tls or self._authenticator.is_remote(headers)
         if candidate:
-            access = self._authenticator.find(candidate) if self._is_tls else self._sessions.find(candidate)
+            access = self._authenticator.find(candidate) if is_remote else self._sessions.find(candidate)
             # A named token does not belong in the path, which `go` prints in its error messages.
-            if access is not None and (not self._is_tls or access.token_name == API_TOKEN_NAME):
+            if access is not None and (not is_remote or access.token_name == API_TOKEN_NAME):
                 return access, rest
-        return self._authenticator.access(headers, self._default_access), path
+        return self._authenticator.access(headers, None if is_remote else self._default_access), path
 
 
 def _split_token(path: str) -> tuple[str, str]:

@@ -10,6 +10,7 @@ No refusal here is a 404, because `go` would then send the module path, which ma
 from __future__ import annotations
 
 import binascii
+import os
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 # A server is often its clients' only proxy, so they are all `strict`: a temporary failure is not a 404.
 ANONYMOUS: Final = Access(strict=True, is_remote=True, is_public_only=True)
 _CHALLENGES: Final = [("WWW-Authenticate", 'Basic realm="p2pmods"'), ("WWW-Authenticate", 'Bearer realm="p2pmods"')]
+_FORWARDING_HEADERS: Final = ("forwarded", "x-forwarded-", "x-real-ip")  # prefixes of their names
 NETRC_HINT: Final = "hint: add `machine HOST:PORT login NAME password TOKEN` to ~/.netrc, and use an https:// URL"
 
 log = structlog.get_logger()
@@ -66,6 +68,8 @@ class Authenticator:
     """
 
     def __init__(self, file: Path, audit: AuditLog, *, api_token: str | None, allow_anonymous: bool) -> None:
+        self._path = file
+        self._is_server = False  # whether there is or was a tokens file
         self._audit = audit
         self._allow_anonymous = allow_anonymous
         self._api = {hash_secret(api_token): _access(API_TOKEN_NAME, "private")} if api_token else {}
@@ -84,6 +88,18 @@ class Authenticator:
         self._reload()
         digest = hash_secret(secret)
         return self._api.get(digest) or (None if self._file.problem else self._named.get(digest))
+
+    def is_remote(self, headers: Headers) -> bool:
+        """Return whether a reverse proxy forwarded the request to a node that uses named tokens.
+
+        Such a request connects from loopback, but its client may be anyone. Revoking the last token or deleting the
+        file does not open the node to it.
+        """
+        for name in headers:
+            if name.startswith(_FORWARDING_HEADERS):
+                self._reload()
+                return self._is_server or self._file.problem is not None
+        return False
 
     def access(self, headers: Headers, default: Access | None) -> Access | None:
         """Return the request's access, or None if it is refused.
@@ -123,6 +139,7 @@ class Authenticator:
         log.info("reloaded the tokens file", tokens=len(tokens))
 
     def _set_tokens(self, tokens: list[Token]) -> None:
+        self._is_server |= os.path.lexists(self._path)
         self._tokens = set(tokens)
         self._named = {token.sha256: _access(token.name, token.scope) for token in tokens}
 

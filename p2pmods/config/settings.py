@@ -250,7 +250,7 @@ class Config:
         default=(),
         may_be_empty=True,
         unset="none",
-        meaning="The node accepts these names or addresses in the `Host` header of a request, in addition to "
+        meaning="The node accepts these names or addresses on any port in a request's `Host` header, in addition to "
         "`127.0.0.1`, `[::1]` and `localhost`.",
     )
     tls_cert: Path | None = setting(

@@ -21,21 +21,25 @@ LOOPBACK_HOSTS = ("127.0.0.1", "[::1]", "localhost")
 READ_METHODS = ("GET", "HEAD")
 
 
-def allowed_hosts(port: int, extra_hosts: Iterable[str] = ()) -> frozenset[str]:
-    """Return the accepted Host values: the loopback names and `extra_hosts`, each with and without `port`.
+_PORT = re.compile(r"(?<!:):[0-9]{1,5}\Z")
 
-    A name in `extra_hosts` may include its own port (`proxy.example:8080`).
-    """
-    names = {name.lower() for name in (*LOOPBACK_HOSTS, *extra_hosts)}
-    return frozenset(names | {f"{name}:{port}" for name in names})
+
+def allowed_hosts(extra_hosts: Iterable[str] = ()) -> frozenset[str]:
+    """Return the accepted host names: the loopback names and `extra_hosts`, without their ports."""
+    return frozenset(map(_host_name, (*LOOPBACK_HOSTS, *extra_hosts)))
 
 
 def is_host_allowed(host: str | None, allowed: frozenset[str]) -> bool:
-    """Return whether `host` is in `allowed`, ignoring case.
+    """Return whether the Host value `host` has a name in `allowed`, ignoring case.
 
-    This defeats DNS rebinding, because the browser still sends the host name of the page.
+    This defeats DNS rebinding, because the browser still sends the host name of the page. The port plays no part in
+    that attack, and behind a reverse proxy it is not the node's own.
     """
-    return host is not None and host.lower() in allowed
+    return host is not None and _host_name(host) in allowed
+
+
+def _host_name(host: str) -> str:
+    return _PORT.sub("", host).lower()
 
 
 _ADDRESS_AND_PORT = re.compile(r"(?:([0-9.]+)|\[([0-9A-Fa-f.]*:[0-9A-Fa-f:.]*)\])(?::[0-9]{1,5})?\Z")

@@ -226,7 +226,7 @@ def _app_builder(
             publishing,
             public_modules,
             authenticator,
-            allowed_hosts(context.port, (*config.allowed_hosts, context.host)),
+            allowed_hosts((*config.allowed_hosts, context.host)),
             is_tls=is_tls,
             needs_credential=is_tls or config.api_token is not None or not config.listen.is_loopback,
             record_request=privacy.record_request,

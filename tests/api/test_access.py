@@ -25,7 +25,7 @@ OTHER = ModuleVersion("example.org/other", "v1.0.0")
 MOD = f"/{FileKey(WIDGET, FileKind.MOD).url_path}"
 
 
-@pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:1", ""])
+@pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "evil.example:1", ""])
 async def test_dns_rebinding_host_is_rejected(world: World, host: str) -> None:
     world.publish()
     async with world.node() as node:
@@ -34,6 +34,15 @@ async def test_dns_rebinding_host_is_rejected(world: World, host: str) -> None:
             response = await node.get(path, Host=host)
             assert response.status_code in (400, 421)
             assert "module " not in response.text
+
+
+async def test_an_allowed_host_works_on_any_port_and_a_rejected_one_is_shown(world: World) -> None:
+    world.publish()
+    async with world.node(allowed_hosts="modules.corp.example") as node:
+        assert (await node.get(MOD, Host="modules.corp.example:8443")).status_code == 200
+        response = await node.http.get(MOD, headers={b"Host": b"other\x9b2J.example:8443"})
+        assert response.status_code == 421
+        assert r"other\x9b2J.example:8443" in response.text
 
 
 async def test_the_control_api_needs_its_token(world: World) -> None:

@@ -116,6 +116,33 @@ async def test_revocation_damage_and_deletion_take_effect_on_an_open_connection(
         assert await statuses(kept) == {401}
 
 
+@pytest.mark.parametrize("allow_anonymous", [False, True])
+async def test_a_forwarded_request_is_remote_once_there_are_named_tokens(world: World, allow_anonymous: bool) -> None:
+    world.publish(CORP, recorded=False)
+    world.publish()
+    async with world.node(private="corp.example", no_proxy="none", allow_anonymous=allow_anonymous) as node:
+
+        async def is_served(module: ModuleVersion, headers: dict[str, str]) -> set[bool]:
+            """Repeat the request, so that it also takes the fast path."""
+            return {(await node.file(module, "mod", **headers)).status_code == 200 for _ in range(4)}
+
+        forwarded = {"X-Forwarded-For": "192.0.2.7"}
+        assert await is_served(CORP, forwarded) == {True}
+        token = bearer(create(world, "ada", "private"))
+        for name in ("Forwarded", "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP"):
+            assert await is_served(CORP, {}) == {True}
+            assert await is_served(CORP, {name: ""}) == {False}
+        assert await is_served(CORP, forwarded | basic("ada", "guess")) == {False}
+        assert await is_served(CORP, forwarded | token) == {True}
+        assert await is_served(WIDGET, forwarded) == {allow_anonymous}
+        session = (await node.control("POST", "sessions", {}))["token"]
+        assert (await node.get(f"/{session}/{CORP.path}/@v/v1.0.0.mod", **forwarded)).status_code != 200
+        for probe in ("/-/healthz", "/-/metrics"):
+            assert (await node.get(probe, **forwarded)).status_code == 200
+        tokens_file(world).unlink()
+        assert await is_served(CORP, forwarded) == {False}
+
+
 async def test_a_read_error_passes_without_a_change_to_the_file(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

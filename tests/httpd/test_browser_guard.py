@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.browser_guard import allowed_hosts, decode_path, is_host_allowed, is_read, is_same_origin
 
-ALLOWED = allowed_hosts(3070, ["host.docker.internal", "Proxy.example:8080"])
+ALLOWED = allowed_hosts(["host.docker.internal", "Proxy.example:8080"])
 
 
 @pytest.mark.parametrize(
@@ -17,6 +17,7 @@ ALLOWED = allowed_hosts(3070, ["host.docker.internal", "Proxy.example:8080"])
     [
         "127.0.0.1", "127.0.0.1:3070", "localhost", "LocalHost:3070", "[::1]", "[::1]:3070",
         "host.docker.internal", "host.docker.internal:3070", "proxy.example:8080",
+        "host.docker.internal:8443", "proxy.example", "localhost:3071", "[::1]:80",
     ],
 )  # fmt: skip
 def test_loopback_and_configured_hosts_are_allowed(host: str) -> None:
@@ -26,9 +27,9 @@ def test_loopback_and_configured_hosts_are_allowed(host: str) -> None:
 @pytest.mark.parametrize(
     "host",
     [
-        None, "", "evil.example", "evil.example:3070", "127.0.0.1:80", "localhost:3071", "localhost.",
+        None, "", "evil.example", "evil.example:3070", "localhost:", "localhost:http", "localhost.",
         "localhost.evil.example", "127.0.0.1.evil.example", "127.0.0.2", "0.0.0.0:3070", "::1", "[::1", "127.1",
-        "2130706433", "localhost:3070:3070", " localhost", "localhost@evil.example", "proxy.example",
+        "2130706433", "localhost:3070:3070", " localhost", "localhost@evil.example",
     ],
 )  # fmt: skip
 def test_other_hosts_are_not_allowed(host: str | None) -> None:

@@ -122,7 +122,7 @@ async def test_repeated_pair_of_pipelined_requests_gets_two_responses() -> None:
 
 
 async def test_disallowed_host_gets_no_prerendered_response() -> None:
-    allowed = allowed_hosts(3070)
+    allowed = allowed_hosts()
 
     def admit(headers: dict[str, str]) -> Response | None:
         return None if is_host_allowed(headers.get("host"), allowed) else text(403, "this host name is not served")
