@@ -178,6 +178,7 @@ class App:
                         client=request.client,
                         target=path,
                         import_paths=searches.targets(access.session),
+                        falls_back=lambda: self._go_sessions.falls_back(request, access),
                     )
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:

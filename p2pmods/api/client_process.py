@@ -16,7 +16,11 @@ from typing import TYPE_CHECKING, Final
 import psutil
 
 from p2pmods.concurrency.subprocesses import EXITING_PROCESS_ERRORS
+from p2pmods.config.self_address import SelfAddresses
+from p2pmods.config.values import Address
+from p2pmods.errors import MalformedData
 from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
+from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.httpd.socket_table import SocketAddress, client_socket
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -81,6 +85,15 @@ def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]
         if directory and is_alive(process):
             return GoCommand(Path(directory), arguments[1:], environment)
     return None
+
+
+def has_fallback(command: GoCommand, node: SocketAddress) -> bool:
+    """Report whether the command tries another proxy after any error from the node that it reached at `node`."""
+    addresses = SelfAddresses(Address(str(node.address), node.port))
+    with suppress(MalformedData):
+        steps = parse_goproxy(command.settings.get("GOPROXY", ""))
+        return any(step.fall_through_any and addresses.matches(step.url or "") for step in steps[:-1])
+    return False
 
 
 def parent_editor(process: psutil.Process) -> str | None:

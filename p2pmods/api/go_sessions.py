@@ -22,7 +22,14 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
 
-from p2pmods.api.client_process import GoProcesses, find_process_using_token, is_alive, parent_editor, read_go_command
+from p2pmods.api.client_process import (
+    GoProcesses,
+    find_process_using_token,
+    has_fallback,
+    is_alive,
+    parent_editor,
+    read_go_command,
+)
 from p2pmods.api.prefix_searches import PrefixSearches
 from p2pmods.api.project_read_threads import ProjectReader
 from p2pmods.api.session_stats import SessionStats
@@ -52,7 +59,8 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.arguments import GoCommand
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
-    from p2pmods.httpd.socket_table import SocketEndpoints
+    from p2pmods.httpd.message import Request
+    from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
     from p2pmods.reports.build_cache import CommandPackagesSection
     from p2pmods.reports.sessions import CommandReport, ProviderCounts
 
@@ -167,6 +175,16 @@ class GoSessions:
             await client.identified.wait()
         return client.access
 
+    async def falls_back(self, request: Request, access: Access) -> bool:
+        """Report whether `request` is a download by a local `go` command that tries another proxy after any error."""
+        if request.method != "GET" or "range" in request.headers:
+            return False
+        if access.is_provisional and request.endpoints is not None:  # The file was refused while it was being served.
+            client = self._clients[request.endpoints]
+            await client.identified.wait()
+            access = client.access
+        return access.session is not None and access.session.falls_back
+
     async def _identify_client(
         self, endpoints: SocketEndpoints, client: Client, provisional_stats: SessionStats
     ) -> None:
@@ -178,14 +196,15 @@ class GoSessions:
                 process = await trio.to_thread.run_sync(find, limiter=self._search_limiter, abandon_on_cancel=True)
                 if process is not None:
                     key = process, run_session
-                    session = self._sessions.get(key) or await self._opening.get(key, partial(self._open, *key))
+                    open_session = partial(self._open, *key, endpoints.server)
+                    session = self._sessions.get(key) or await self._opening.get(key, open_session)
         finally:
             if session is not None:
                 provisional_stats.merge_into(session.stats)
             client.access = replace(client.token_access, session=session or run_session)
             client.identified.set()
 
-    async def _open(self, process: Process, run_session: Session | None) -> Session | None:
+    async def _open(self, process: Process, run_session: Session | None, node: SocketAddress) -> Session | None:
         """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any.
 
         Return None if the process has exited or the node itself started it.
@@ -196,6 +215,7 @@ class GoSessions:
         if found is None:
             return None
         session, command, editor = found
+        session.falls_back = has_fallback(command, node)
         await self._registry.end_finished(lambda other: other.private not in ((), session.private))
         self._registry.add(session)
         if session.private:

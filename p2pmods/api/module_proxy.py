@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.api.module_proxy_responses import failure_response, file_response, listing_response, unshared_bytes
+from p2pmods.api.module_proxy_responses import (
+    failure_response,
+    file_response,
+    listing_response,
+    refusal_zip,
+    unshared_bytes,
+)
 from p2pmods.api.response_cache import CachedResponse, ResponseCache
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.concurrency.backoff import FailureLog
@@ -18,7 +24,7 @@ from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import Pin, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.alarms.raising import UnprovenDeliveries
     from p2pmods.api.sessions import Access, Session
@@ -98,12 +104,14 @@ class ModuleProxyApi:
         import_paths: Collection[str] = (),
         plan: PrefetchPlan | None = None,
         recorded_h1: str | None = None,
+        falls_back: Callable[[], Awaitable[bool]] | None = None,
     ) -> Response:
         """Respond to a module proxy request. Errors from sources and from the store become error responses.
 
         `target` is the request path without its token. `import_paths` are the packages on the client's command line,
         if they are known. `plan` replaces the prefetch plan of a client without a session. If `recorded_h1` is given,
-        a file with any other hash is refused.
+        a file with any other hash is refused. `falls_back` reports whether the client is a `go` command that would
+        try its next proxy after a 403, and so needs a `refusal_zip`.
         """
         try:
             return await self._respond(route, access, cached_only, client, target, plan, recorded_h1)
@@ -130,7 +138,12 @@ class ModuleProxyApi:
                 # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
                 if failure.advice:
                     self._failures.add(failure)
-            return failure_response(failure, strict=access.strict, is_reported=is_reported)
+            is_zip = isinstance(route, FileRoute) and route.key.kind is FileKind.ZIP
+            return (
+                refusal_zip(failure)
+                if is_zip and failure.mark is not None and falls_back is not None and await falls_back()
+                else failure_response(failure, strict=access.strict, is_reported=is_reported)
+            )
         except StoreError as error:
             store_failure = FetchFailed(
                 target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import FileKind
@@ -72,3 +73,18 @@ def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = 
             return text(403, reason, [NO_STORE])
         case FailureVerdict.UNAVAILABLE:
             return text(503 if strict else 404, reason, [NO_STORE])
+
+
+def refusal_zip(failure: FetchFailed) -> Response:
+    """Return a refusal that stops a `go` command even though a `|` follows the node in its GOPROXY.
+
+    Such a command tries the next proxy after any error status. But it checks the names in a zip only after it has
+    settled on a proxy (modfetch.downloadZip). If one lies outside the module, it prints that name, deletes the zip
+    and fails. So this is a 200 response with a zip whose only entry is empty and is named with the reason.
+    """
+    import zipfile
+
+    body = io.BytesIO()
+    with zipfile.ZipFile(body, "w") as archive:
+        archive.writestr(zipfile.ZipInfo("".join(f"\n\t{line}" for line in failure.text().splitlines())), b"")
+    return Response(200, [("Content-Type", _CONTENT_TYPES[FileKind.ZIP]), NO_STORE], body.getvalue())

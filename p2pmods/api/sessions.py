@@ -50,6 +50,7 @@ class Session:
     prefetch_plan: PrefetchPlan | None = None
     is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
     reports_failures: bool = False  # the command prints failures when it ends, so responses omit the reason
+    falls_back: bool = False  # a `|` follows the node in its GOPROXY, so it tries the next proxy after any error
     is_launcher: bool = False  # a `p2pmods run`: each `go` command that uses its token gets a child session
     token: str = ""
     started_at: float = 0.0  # monotonic seconds
