@@ -18,7 +18,7 @@ import structlog
 import trio
 
 from p2pmods.bucket.layout import file_key, list_key, versions_prefix
-from p2pmods.errors import MalformedData, StoreChanged
+from p2pmods.errors import MalformedData, NotFound, StoreChanged
 from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.gomod.version_list import MAX_LINES, MAX_LIST, format_list
@@ -83,8 +83,10 @@ class FileUploader:
 
         The `.mod` of a denied version is still served, because `go` needs it for the module graph.
         """
-        is_hidden = self._signer is None and not self._privacy.may_tell_peers(module.path)
-        return not is_hidden and not self._store.marks(FileKey(module, kind))
+        return not self._is_hidden(module) and not self._store.marks(FileKey(module, kind))
+
+    def _is_hidden(self, module: ModuleVersion) -> bool:
+        return self._signer is None and not self._privacy.may_tell_peers(module.path)
 
     async def object_sizes(self, path: str) -> dict[str, int]:
         """Return the key and size of each object of the module `path`."""
@@ -107,6 +109,17 @@ class FileUploader:
                 uploaded.add(kind)
         await self._upload_info(FileKey(module, FileKind.INFO), sizes)
         return uploaded
+
+    async def remove(self, module: ModuleVersion) -> None:
+        """Delete the version's files, the zip first, and take it off the list."""
+        if self._is_hidden(module):
+            return
+        sizes = await self.object_sizes(module.path)
+        for kind in (FileKind.ZIP, FileKind.MOD, FileKind.INFO):
+            if (key := file_key(FileKey(module, kind))) in sizes:
+                with suppress(NotFound):  # Another writer was faster.
+                    await self._bucket.delete(key)
+        await self.update_list(module.path)
 
     async def update_list(self, path: str) -> None:
         """Make the module's `list` name the versions whose zips are in the bucket.

@@ -5,6 +5,9 @@ every few minutes in any case. `bucket_files.py` and `bucket_checksums.py` uploa
 
 The index remembers what has been uploaded, which is wrong once someone has emptied the bucket or pointed the same
 URL at another server. So the bucket has a random ID, and the whole cache is queued again whenever that changes.
+
+Malware is the only thing that a writer deletes, because a reader that cannot reach the upstream would build it. The
+store's marks are the queue for that, so a restart or an outage of the bucket loses nothing.
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ from p2pmods.bucket.client import BUCKET, NoPermission
 from p2pmods.concurrency.backoff import Retry
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.errors import SourceError, StoreError, SumdbError
+from p2pmods.policy.marks import MarkState
+from p2pmods.problems import Problem
 from p2pmods.sharing.bucket_checksums import read_or_empty
 from p2pmods.store.datadir.layout import parse_names
 
@@ -30,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.config.rules import Rules
     from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
     from p2pmods.maintenance.limits import UploadLimits
+    from p2pmods.policy.marks import Mark
     from p2pmods.reports.status import BucketUploadsReport
     from p2pmods.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.sharing.bucket_files import FileUploader
@@ -80,6 +86,8 @@ class BucketWriter:
         self._skipped_due_at = 0.0  # when to look at the skipped versions again, on the trio clock
         self._rules: Rules | None = None  # the rules under which they were skipped
         self._problem: str | None = None
+        self._removed: set[Mark] = set()  # the malware that is known not to be in the bucket
+        self._removal_problem: str | None = None  # separate, because it must not hold up the uploads
         bucket.on_damaged = self._on_damaged
 
     def report(self) -> BucketUploadsReport:
@@ -88,7 +96,7 @@ class BucketWriter:
             "files": self._files.uploaded_files,
             "bytes": self._files.uploaded_bytes,
             "errors": self._errors,
-            "problem": self._problem,
+            "problem": self._problem or self._removal_problem,
         }
 
     async def run(self) -> None:
@@ -113,9 +121,10 @@ class BucketWriter:
     def _on_rows_changed(self, _keys: Iterable[FileKey]) -> None:
         """Start a pass. The store calls this from any thread."""
         with suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(self._wake, idempotent=True)
+            self._token.run_sync_soon(self.wake, idempotent=True)
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """Start a pass."""
         self._changed.set()
         self._is_count_stale.set()
 
@@ -127,7 +136,7 @@ class BucketWriter:
             self._to_repair.update(file.module for file, _ in parse_names(path, [name]))
         elif not is_module_file and self._checksums is not None:
             self._checksums.report_damage()
-        self._wake()
+        self.wake()
 
     async def _count_queue(self) -> None:
         """Keep the queue's length up to date. Counting a long queue is slow, so it takes a tenth of the time."""
@@ -159,6 +168,7 @@ class BucketWriter:
         await self._update_queue()
         await self._yield_to_builds()
         await self._check_bucket_id()
+        await self._remove_malware()
         for _ in range(1 if self._position is None else 2):  # A resumed pass wraps around.
             while page := await trio.to_thread.run_sync(self._queue.page, self._position, self._limits.page_size):
                 modules = (list(group) for _, group in itertools.groupby(page, lambda queued: queued.module.path))
@@ -169,6 +179,7 @@ class BucketWriter:
                     return
                 if len(page) == self._limits.page_size:  # A long queue may take hours to end.
                     self._record_success()
+                    await self._remove_malware()
                     await self._yield_to_builds()
             self._position = None
         if self._checksums is not None:
@@ -189,6 +200,7 @@ class BucketWriter:
         if trio.current_time() >= self._skipped_due_at or self._store.rules is not self._rules:
             self._skipped_due_at, self._rules = trio.current_time() + self._limits.skipped_interval, self._store.rules
             await trio.to_thread.run_sync(self._queue.requeue_skipped)
+            self._removed.clear()  # A writer that does not know about it may have uploaded it again.
         to_repair, self._to_repair = self._to_repair, set()
         await trio.to_thread.run_sync(self._queue.requeue, to_repair)
         self._is_count_stale.set()
@@ -202,6 +214,23 @@ class BucketWriter:
             self._is_count_stale.set()
             if self._checksums is not None:
                 self._checksums.forget()
+
+    async def _remove_malware(self) -> None:
+        """Delete the versions that the upstream has withdrawn as malware. The next pass retries after a failure."""
+        problem = None
+        for mark in self._store.all_marks():
+            if mark.state is MarkState.MALWARE and mark not in self._removed:
+                try:
+                    await self._files.remove(mark.module)
+                except SourceError as error:
+                    self._errors += 1
+                    text = f"cannot delete the malware {mark.module}: {error.reason}"
+                    problem = str(Problem(text, "allow the credentials to delete objects, or delete its files"))
+                else:
+                    # A copy in Go's module cache no longer counts as uploaded, in case the version is reinstated.
+                    await trio.to_thread.run_sync(self._queue.requeue, [mark.module])
+                    self._removed.add(mark)
+        self._removal_problem = problem
 
     async def _work(self, modules: Iterator[list[QueuedVersion]]) -> None:
         while not self._has_given_up and (versions := next(modules, None)):
