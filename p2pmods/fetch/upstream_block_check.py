@@ -7,12 +7,16 @@ Otherwise the node sends a probe, as soon as a peer starts to send the zip or th
 
 The check fails open. If the node is offline, or the probe fails or is too slow, the zip is served, because builds
 must survive an outage. A refusal that arrives late still withdraws the version and raises an alarm.
+
+A refusal counts only for a version that is known to exist, because some servers, such as S3, respond with 403 to any
+request for a missing file.
 """
 
 from __future__ import annotations
 
 import math
 import zlib
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -20,11 +24,12 @@ import trio
 
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.waiting_clients import has_waiting_client
+from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.blocked_versions import Availability
-from p2pmods.upstream.errors import PolicyRefusal
+from p2pmods.upstream.errors import MalwareRefusal, PolicyRefusal
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -34,6 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.withdrawals import Withdrawals
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.fetch_result import FetchResult
+    from p2pmods.ingest.prover import Prover
     from p2pmods.store.store import Store
     from p2pmods.upstream.goproxy_list import Upstream
 
@@ -44,12 +50,14 @@ MAX_PROBES: Final = 10_000  # The maximum number of probes to remember until a c
 class _Probe:
     """The state of one probe.
 
-    `answered` is set when the request ends, and `done` when its result has taken effect.
+    `answered` is set when the request ends, and `done` when its result has taken effect. `refusal` is set if the
+    upstream has refused the zip.
     """
 
     started: float
     answered: trio.Event = field(default_factory=trio.Event)
     done: trio.Event = field(default_factory=trio.Event)
+    refusal: PolicyRefusal | None = None
 
 
 class PolicyCheck:
@@ -60,6 +68,7 @@ class PolicyCheck:
         store: Store,
         upstream: Upstream,
         withdrawals: Withdrawals,
+        prover: Prover,
         nursery: Tasks,
         *,
         privacy: Privacy,
@@ -68,6 +77,7 @@ class PolicyCheck:
         self._store = store
         self._upstream = upstream
         self._withdrawals = withdrawals
+        self._prover = prover
         self._nursery = nursery
         self._privacy = privacy
         self._limits = limits
@@ -136,10 +146,24 @@ class PolicyCheck:
         """Record that the upstream has just sent this file."""
         if key.kind is FileKind.ZIP:
             self._store.verdicts.record(key.module, self._upstream_id)
+            if (probe := self._probes.get(key.module)) is not None and probe.done.is_set():
+                self._forget(key.module, probe)
 
-    async def record_refusal(self, key: FileKey, refusal: PolicyRefusal) -> None:
-        """Record that the upstream has refused a download."""
-        await self._withdrawals.withdraw(key, refusal)
+    async def record_refusal(self, key: FileKey, refusal: PolicyRefusal) -> bool:
+        """Record that the upstream has refused a file. Return False if that says nothing about the version."""
+        is_verdict = isinstance(refusal, MalwareRefusal) or (key.kind is FileKind.ZIP and await self._exists(key))
+        if is_verdict:
+            await self._withdrawals.withdraw(key, refusal)
+        return is_verdict
+
+    async def _exists(self, key: FileKey) -> bool:
+        """Return whether this machine or the checksum database knows the version of a zip."""
+        with suppress(StoreError):
+            if self._withdrawals.is_known(key.module):
+                return True
+        with trio.move_on_after(self._limits.verdict_wait):
+            return bool(await self._prover.expected_hashes(key, is_required=True))
+        return False
 
     def _probe(self, module: ModuleVersion) -> _Probe:
         """Return the current probe for `module`, or start one.
@@ -153,6 +177,7 @@ class PolicyCheck:
         return probe
 
     async def _wait(self, module: ModuleVersion) -> None:
+        """Wait for the verdict on a version that is known to exist."""
         if self._upstream.is_forced_offline:
             return
         probe, limits = self._probe(module), self._limits
@@ -162,7 +187,9 @@ class PolicyCheck:
         )
         with trio.move_on_at(probe.started + (limits.short_wait if is_unresponsive else limits.verdict_wait)):
             await probe.answered.wait()
-        if probe.answered.is_set():
+        if probe.refusal is not None:
+            await self._withdrawals.withdraw(FileKey(module, FileKind.ZIP), probe.refusal)
+        elif probe.answered.is_set():
             await probe.done.wait()
         elif not is_unresponsive and probe.started >= self._last_timeout:
             self._timeouts, self._last_timeout = self._timeouts + 1, trio.current_time()
@@ -170,7 +197,7 @@ class PolicyCheck:
             self._forget(module, probe)
 
     async def _run(self, module: ModuleVersion, probe: _Probe) -> None:
-        key, refusal, result = FileKey(module, FileKind.ZIP), None, Availability.UNKNOWN
+        key, result = FileKey(module, FileKind.ZIP), Availability.UNKNOWN
         marks = self._store.marks(module)  # a refusal that arrives while this probe runs is newer than its result
         try:
             with fail_fast(), trio.move_on_after(self._limits.probe_timeout):
@@ -179,10 +206,11 @@ class PolicyCheck:
                         key, corporate_only=not self._privacy.may_tell_peers(module.path)
                     )
                 except PolicyRefusal as error:
-                    refusal = error
+                    probe.refusal = error
             probe.answered.set()
-            if refusal is not None:
-                await self._withdrawals.withdraw(key, refusal)
+            if probe.refusal is not None:
+                if not await self.record_refusal(key, probe.refusal):
+                    return  # Keep the probe, in case a peer or the bucket delivers the zip after all.
             elif result is Availability.UNKNOWN:
                 return
             else:

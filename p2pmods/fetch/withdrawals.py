@@ -63,6 +63,10 @@ class Withdrawals:
         pinned = (file for file in self._store.pinned.files_for(key.module) if file.key == key)
         return bool(self._write_behind.get(key) or self._store.indexed_copies(key) or any(pinned))
 
+    def is_known(self, module: ModuleVersion) -> bool:
+        """Return whether a cached file or a project's go.sum shows that the version exists. Raises StoreError."""
+        return any(self.has_file(FileKey(module, kind)) for kind in FileKind) or bool(self._projects.using(module))
+
     async def withdraw(self, key: FileKey, refusal: PolicyRefusal) -> None:
         """Withdraw a version after the upstream has refused its file `key`.
 

@@ -62,7 +62,7 @@ def build_fetch(
     projects = Projects(config.data, local_files, time.time, limits.store)
     withdrawals = Withdrawals(store, ingest.write_behind, core.alarms, projects)
     policy_check = PolicyCheck(
-        store, upstream.client, withdrawals, background, privacy=core.privacy, limits=limits.policy
+        store, upstream.client, withdrawals, ingest.prover, background, privacy=core.privacy, limits=limits.policy
     )
     bucket_modules = None
     if bucket is not None and config.sumdb is not None:

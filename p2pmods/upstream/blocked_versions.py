@@ -7,6 +7,7 @@ have nothing to do with the version, and then the node may still use its peers:
 - A proxy refuses everything, because it blocks a region or a login has expired. A *control request* detects this: as
   in an experiment, it requests a harmless path, to see whether that is refused too.
 - The target of a redirect refuses, for example because a signed URL has expired.
+- A firewall refuses the Range header of a probe. A request without it detects this.
 
 Athens blocks a version with a 404. That cannot be distinguished from a deleted tag, so it is not a refusal.
 """
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.response_classification import ResponseHead
 
 _POLICY_STATUSES: Final = (403, 451)
+_RANGE_STATUSES: Final = (*_POLICY_STATUSES, 400, 405, 416, 501)  # may be about a probe's Range header
 _DENIAL_STATUSES: Final = (401, 403, 407, 451)
 # The paths of control requests. They reveal nothing about the user, and no block list contains them.
 _SUMDB_CONTROL_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"
@@ -65,6 +67,7 @@ class _ProbeMethod:
 
     method: bytes | None
     detecting: trio.Lock
+    has_range: bool = True  # false once the proxy has rejected a range of a zip that it serves
 
 
 class PolicyClient:
@@ -171,29 +174,38 @@ class PolicyClient:
 
         A GET for the first byte is subject to the same rules as a download, so it is preferred. But a proxy that
         ignores Range would respond with the whole zip, so it is probed with HEAD. Only a successful HEAD is trusted,
-        because many proxies do not implement the method, and the reason for a refusal is in the body.
+        because many proxies do not implement the method, and the reason for a refusal is in the body. `go` sends no
+        Range header, so a refusal counts only if a GET without one is refused too.
         """
         head = None
         if state.method != b"GET":
-            head = await self._successful_head(base, path, client_env)
+            head = await self._successful_head(state, base, path, client_env)
             if head is not None and (state.method == b"HEAD" or not head.has_ranges):
                 state.method = b"HEAD"
                 return
-        first_byte = await self._client.probe_zip(base, path, b"GET", client_env)
+        has_range = state.has_range
+        try:
+            first_byte = await self._client.probe_zip(base, path, b"GET", client_env, has_range=has_range)
+        except UpstreamFailed as error:
+            if not has_range or error.attempts[-1].status not in _RANGE_STATUSES or isinstance(error, MalwareNotice):
+                raise
+            await self._client.probe_zip(base, path, b"GET", client_env, has_range=False)
+            state.method, state.has_range = b"HEAD", False
+            return
         if first_byte.status == 206:
             state.method = b"GET"
         elif state.method != b"HEAD":  # if HEAD has worked before, its failure this time was transient
             state.method = b"GET" if head is None else b"HEAD"
 
     async def _successful_head(
-        self, base: str, path: str, client_env: ClientEnvironment | None
+        self, state: _ProbeMethod, base: str, path: str, client_env: ClientEnvironment | None
     ) -> ResponseHead | None:
         """Send a HEAD request and return the response, or None unless it shows that the zip exists.
 
         Raises Unreachable.
         """
         try:
-            head = await self._client.probe_zip(base, path, b"HEAD", client_env)
+            head = await self._client.probe_zip(base, path, b"HEAD", client_env, has_range=state.has_range)
         except Unreachable:
             raise
         except UpstreamFailed:

@@ -227,13 +227,13 @@ class ProxyClient:
         return RemoteZip(self._host(url.authority), send, Transfer(url.name, kind, sink, listener))
 
     async def probe_zip(
-        self, base: str, path: str, method: bytes, client_env: ClientEnvironment | None
+        self, base: str, path: str, method: bytes, client_env: ClientEnvironment | None, *, has_range: bool = True
     ) -> ResponseHead:
         """Send a RangeProbe for the zip at `path`, and return the successful response.
 
         Server errors are not retried.
         """
-        probe = RangeProbe(parse_request_url(base, path, {}).name, method)
+        probe = RangeProbe(parse_request_url(base, path, {}).name, method, has_range=has_range)
         await self._request(
             base, path, ResourceKind.ZIP, probe, anonymous=False, has_fallback=True, client_env=client_env
         )

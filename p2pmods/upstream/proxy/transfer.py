@@ -219,18 +219,20 @@ class BodyStarted(Exception):
 class RangeProbe(Transfer):
     """A request that checks whether a proxy serves a zip, without downloading it.
 
-    It is a HEAD request, or a GET request for the first byte. After it succeeds, `head` is the response.
+    It is a HEAD request, or a GET request for the first byte. Without `has_range`, it is a plain request that is
+    abandoned once the body starts. After it succeeds, `head` is the response.
     """
 
     head: ResponseHead
 
-    def __init__(self, source: str, method: bytes) -> None:
+    def __init__(self, source: str, method: bytes, *, has_range: bool = True) -> None:
         super().__init__(source, ResourceKind.ZIP, BytesSink())
         self.method = method
+        self._has_range = has_range
         self._is_start_checked = False
 
     def request_headers(self) -> list[tuple[bytes, bytes]]:
-        return [(b"Range", b"bytes=0-0")]
+        return [(b"Range", b"bytes=0-0")] if self._has_range else []
 
     def begin(self, head: ResponseHead) -> None:
         self.head = head
