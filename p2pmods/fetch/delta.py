@@ -123,7 +123,7 @@ class DeltaDownload:
     async def run(self, remote: RemoteZip) -> bool:
         """Try to get the zip from one proxy. Returns False, with an empty spool, if a plain download must follow.
 
-        Raises UpstreamFailed if that would fail too, and StoreError.
+        Raises UpstreamFailed only as a plain download would, and StoreError.
         """
         self.checked = self.savings = None
         with ExitStack() as stack, error_boundary("a delta download", expected=P2pmodsError, file=str(self.key)):

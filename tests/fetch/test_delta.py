@@ -100,6 +100,11 @@ def upgrade(world: World) -> Upgrade:
     return upgrade
 
 
+def if_ranged(fault: Fault) -> Fault:
+    """Return a fault that applies only to the range requests of a delta."""
+    return faults.only_if(lambda request: request.headers.get("range", FIRST_BYTE) == FIRST_BYTE, fault)
+
+
 def after_tail(fault: Fault) -> Fault:
     """Return a fault that applies only to the requests for changed files."""
     return faults.only_if(lambda request: "if-range" not in request.headers, fault)
@@ -295,7 +300,10 @@ async def test_a_range_that_is_cut_off_is_resumed(upgrade: Upgrade, fault: Fault
 @pytest.mark.parametrize(
     "fault",
     [
-        *(faults.only_if(lambda r: "range" not in r.headers, faults.status(code)) for code in (403, 416, 500)),
+        *(if_ranged(faults.status(code)) for code in (400, 403, 404, 410, 416, 429, 500, 503, 511)),
+        *map(if_ranged, (faults.reset(), faults.login_page(), faults.body(b"no ranges"), faults.redirect_loop())),
+        if_ranged(faults.status(403, "The module proxy considers this module to be malicious")),
+        after_tail(faults.status(511)),
         *map(after_tail, (faults.status(404), faults.truncated(0), faults.endless())),
         with_headers({"Content-Range": ""}),
         with_headers({"Content-Range": "bytes 0-9/999999999999"}),
@@ -306,6 +314,14 @@ async def test_a_range_that_is_cut_off_is_resumed(upgrade: Upgrade, fault: Fault
 )
 async def test_a_proxy_that_mishandles_ranges(upgrade: Upgrade, fault: Fault) -> None:
     upgrade.world.upstream.fault(".zip", fault)
+    await upgrade.run()
+    assert upgrade.plain_downloads == 1
+
+
+@pytest.mark.limits(upstream=UpstreamLimits(response_timeout=1.0, stall_timeout=0.1))
+@pytest.mark.parametrize("fault", [faults.hang(), faults.stall(0)], ids=["head", "body"])
+async def test_a_range_that_never_arrives_does_not_hold_up_a_waiting_client(upgrade: Upgrade, fault: Fault) -> None:
+    upgrade.world.upstream.fault(".zip", if_ranged(fault))
     await upgrade.run()
     assert upgrade.plain_downloads == 1
 

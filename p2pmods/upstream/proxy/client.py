@@ -4,7 +4,8 @@ A request passes through these layers of `ProxyClient`, from the outside in:
 
 1. `_request` checks the host's circuit breaker, waits for a concurrency slot, finds the credentials, and records the
    result.
-2. `_fetch_with_retries` retries temporary failures with backoff. A zip resumes where it stopped.
+2. `_fetch_with_retries` retries temporary failures with backoff. A zip resumes where it stopped. The `go` command
+   never requests a range, so `_fetch` lets a plain request have the last word if a range request fails.
 3. `_attempt` turns connection errors into upstream errors, and reconnects if a body stalls.
 4. `_exchange_with_auth` repeats the request once with new credentials after a 4xx response.
 5. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
@@ -104,6 +105,8 @@ class UpstreamRequest:
     is_logged: bool = False  # whether the current wait has been logged
     resume_deadline: float = -math.inf  # see `UpstreamLimits.resume_timeout`
     stalls: int = 0  # see `UpstreamLimits.stall_timeout`
+    is_ranged: bool = False  # whether this attempt asks for a part of a zip, which a plain request can replace
+    has_data: bool = False  # whether any of the body has arrived in this attempt
 
     def is_throttled(self, error: UpstreamFailed) -> bool:
         """Return whether the host may have throttled the request: it sent 429 or 503, or no response at all."""
@@ -121,7 +124,9 @@ class UpstreamRequest:
         host = url.host_header.encode("ascii")
         target = url.target.encode("ascii")
         lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
-        lines += [b"%b: %b\r\n" % header for header in self.transfer.request_headers()]
+        range_headers = self.transfer.request_headers()
+        self.is_ranged = bool(range_headers) and not isinstance(self.transfer, RangeProbe)
+        lines += [b"%b: %b\r\n" % header for header in range_headers]
         lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in url.credentials]
         if all(name.lower() != "user-agent" for name, _ in url.credentials):
             lines.append(b"User-Agent: p2pmods\r\n")
@@ -280,7 +285,7 @@ class ProxyClient:
             request.may_renew_credentials = not anonymous and url.scheme == "https" and not parse_url(base).user
             try:
                 with suppress(BodyStarted):
-                    await self._fetch_with_retries(request)
+                    await self._fetch(request)
             except UpstreamFailed as error:
                 self._record_result(request, error, started)
                 raise
@@ -397,6 +402,18 @@ class ProxyClient:
         elif request.transfer.method != b"HEAD":  # Many proxies lack HEAD, so a GET follows and is counted instead.
             request.host.failed(error)
 
+    async def _fetch(self, request: UpstreamRequest) -> None:
+        try:
+            return await self._fetch_with_retries(request)
+        except UpstreamFailed as error:
+            if not request.is_ranged:
+                raise
+            request.transfer.give_up_ranges(error)
+        try:
+            await self._attempt_with_slot(request, RetrySchedule(self.limits, request.host.concurrency, self._random))
+        except Retryable as retryable:
+            raise retryable.error from retryable
+
     async def _fetch_with_retries(self, request: UpstreamRequest) -> None:
         """Retry with backoff until the file is complete, the attempts are used up, or the deadline has passed."""
         retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
@@ -409,10 +426,11 @@ class ProxyClient:
                 is_in_outage = isinstance(retryable.error, Unreachable) and self.reachability.is_in_outage(
                     request.url.authority
                 )
+                has_fallback = request.has_fallback or (request.transfer.has_plain_fallback and not retryable.delay)
                 delay = retries.next_delay(
                     retryable,
                     max_attempts=1
-                    if request.has_fallback and request.is_host_failure(retryable.error)
+                    if has_fallback and request.is_host_failure(retryable.error)
                     else retryable.max_attempts,
                     is_throttled=request.is_throttled(retryable.error),
                     is_connection_lost=is_connection_lost,
@@ -441,6 +459,8 @@ class ProxyClient:
                 try:
                     return await self._exchange_with_auth(request)
                 except _Stalled:
+                    if request.is_ranged and not request.has_data:
+                        raise UpstreamUnavailable(request.url.name, "the requested range did not arrive") from None
                     request.stalls += 1
         except ConnectTimeout as error:
             raise unresponsive_error(request.url, error) from error
@@ -518,13 +538,15 @@ class ProxyClient:
     def _deadline(self, request: UpstreamRequest, seconds: float) -> Iterator[None]:
         """Time out after `seconds` or at the request's deadline, whichever comes first.
 
-        Neither applies while a client is waiting. The block then lasts for as long as the host is alive.
+        Neither applies while a client is waiting. The block then lasts for as long as the host is alive. But a host
+        may never answer a range request, so the wait for that response always ends.
         """
         started = trio.current_time()
         seconds = max(min(seconds, request.deadline - started), 0.0)
         self._log_wait_at[request] = started + SLOW_REQUEST_LOG_DELAY
+        is_firm = request.anonymous or (request.is_ranged and request.head is None)
         try:
-            with trio.move_on_after(seconds) if request.anonymous else timeout_unless_client_waits(seconds) as scope:
+            with trio.move_on_after(seconds) if is_firm else timeout_unless_client_waits(seconds) as scope:
                 yield
         finally:
             del self._log_wait_at[request]
@@ -536,10 +558,10 @@ class ProxyClient:
         name, limits = request.url.name, self.limits
         if trio.current_time() >= request.deadline:
             total = limits.total_timeout(request.kind)
-            return UpstreamUnavailable(name, f"download timed out after {total:.0f} s")
+            return UpstreamUnavailable(name, f"download timed out after {total:g} s")
         if request.head is None:
-            return Unreachable(name, f"timed out after {limits.response_timeout:.0f} s waiting for a response")
-        error = UpstreamUnavailable(name, f"download timed out: no data for {limits.read_timeout:.0f} s")
+            return Unreachable(name, f"timed out after {limits.response_timeout:g} s waiting for a response")
+        error = UpstreamUnavailable(name, f"download timed out: no data for {limits.read_timeout:g} s")
         return Retryable(error, max_attempts=_PERSISTENT_FAILURE_ATTEMPTS)
 
     def _watchdog(self, request: UpstreamRequest, url: RequestUrl) -> ConnectWatchdog:
@@ -551,7 +573,7 @@ class ProxyClient:
 
         The caller must release the connection to the pool.
         """
-        request.head, request.is_logged = None, False
+        request.head, request.is_logged, request.has_data = None, False, False
         data = request.encode(url, self._pool.forwarding_proxy_for(url))
         watchdog = self._watchdog(request, url)
         acquired = await self._pool.acquire(url, watchdog)
@@ -583,7 +605,7 @@ class ProxyClient:
                 now = trio.current_time()
                 if request.kind is ResourceKind.ZIP and last_chunk_at is not None:
                     request.host.link.record_chunk(len(data), since=last_chunk_at, now=now)
-                last_chunk_at = now
+                last_chunk_at, request.has_data = now, True
                 request.host.received += len(data)
                 request.transfer.receive(data)
                 if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):

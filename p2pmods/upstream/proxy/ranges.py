@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import NotFound, P2pmodsError, Refused
-from p2pmods.upstream.errors import Unreachable, UpstreamFailed, UpstreamUnavailable
+from p2pmods.upstream.errors import Unresponsive, UpstreamFailed, UpstreamUnavailable
 from p2pmods.upstream.limits import MAX_ZIP, ResourceKind
 from p2pmods.upstream.proxy.response_classification import THROTTLING_STATUSES, ResponseHead, Retryable
 from p2pmods.upstream.proxy.transfer import BodyStarted, Transfer, content_range, validator_of
@@ -49,18 +49,9 @@ class RemoteZip:
         """Download the last `length` bytes, or the whole zip if the proxy ignores the range.
 
         The range is left out unless `is_worthwhile()` once the request has a slot, when more is known about the link.
-        Raises UpstreamFailed if a plain download would fail in the same way, and otherwise RangesFailed.
+        Raises RangesFailed, or UpstreamFailed if a plain request has failed or the host is known to be down.
         """
-        try:
-            await self._read(_RangeTransfer(self, -length, 0, write_at, is_worthwhile))
-        except UpstreamFailed as error:
-            # A refusal may be about the range or about this version. The plain download finds out, and classifies it.
-            if not isinstance(error, Refused):
-                is_throttled = error.attempts[-1].status in THROTTLING_STATUSES
-                if self.is_whole or is_throttled or isinstance(error, (NotFound, Unreachable)):
-                    raise
-                self.avoid_ranges()
-            raise RangesFailed(error.reason) from error
+        await self._read(_RangeTransfer(self, -length, 0, write_at, is_worthwhile))
 
     async def read(self, ranges: Iterable[range], write_at: WriteAt) -> None:
         """Download `ranges` in parallel. Raises an ExceptionGroup of RangesFailed and UpstreamFailed."""
@@ -107,6 +98,18 @@ class _RangeTransfer(Transfer):
     @property
     def is_cheap_to_resume(self) -> bool:
         return True
+
+    @property
+    def has_plain_fallback(self) -> bool:
+        return not self._remote.is_whole
+
+    def give_up_ranges(self, error: UpstreamFailed) -> None:
+        if isinstance(error, Unresponsive) and self.at < 0:
+            raise error  # The host has not even seen the first request.
+        # These may be about this version or about the load. The plain download finds out, and classifies them.
+        if not isinstance(error, (NotFound, Refused)) and error.attempts[-1].status not in THROTTLING_STATUSES:
+            self._remote.avoid_ranges()
+        raise RangesFailed(error.reason) from error
 
     def on_rate_limited(self) -> None:
         self._remote.whole.on_rate_limited()

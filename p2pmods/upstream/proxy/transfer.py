@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData
 from p2pmods.gomod.info import parse_info
-from p2pmods.upstream.errors import UpstreamFailed, UpstreamRefused, UpstreamUnavailable
+from p2pmods.upstream.errors import Unresponsive, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
 from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.proxy.response_classification import ResponseHead, Retryable, check_body_start
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
@@ -58,6 +58,20 @@ class Transfer:
     def is_cheap_to_resume(self) -> bool:
         """Whether a new connection would lose little, because the file is small or the server supports ranges."""
         return self._kind is not ResourceKind.ZIP or (self._has_ranges and self._total_size is not None)
+
+    @property
+    def has_plain_fallback(self) -> bool:
+        """Whether the caller sends a plain request after any failure, so that a failure says nothing yet."""
+        return False
+
+    def give_up_ranges(self, error: UpstreamFailed) -> None:
+        """Handle a range request that has failed with `error`: discard what has arrived, for a plain request.
+
+        Raises `error` if the host did not accept a connection in time. Subclasses may raise RangesFailed.
+        """
+        if isinstance(error, Unresponsive):
+            raise error
+        self._restart()
 
     def on_servers(self, servers: Sequence[str] | None) -> None:
         """See `TransferListener.on_servers`."""
