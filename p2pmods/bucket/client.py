@@ -4,18 +4,27 @@ from __future__ import annotations
 
 import os
 import re
+import ssl
+import tempfile
 import threading
+import time
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from http import HTTPStatus
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
+from p2pmods.bucket.layout import alias_key
 from p2pmods.bucket.limits import BucketLimits
+from p2pmods.bucket.tls_relay import TlsRelay
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable, UserError, printable
 from p2pmods.system.onefile import standalone_binary
+from p2pmods.upstream.limits import MAX_ZIP
+from p2pmods.upstream.net.tls import cert_locations, client_context
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 
 if TYPE_CHECKING:
@@ -28,11 +37,18 @@ if TYPE_CHECKING:
 BUCKET: Final = "bucket"  # the bucket's name as a source, in errors and reports
 DEFAULT_LIMITS: Final = BucketLimits()
 
-_CHUNK_SIZE: Final = 256 << 10
+_MIN_PROGRESS: Final = 4 << 10  # bytes of a download that must arrive within its timeout
+# A worker thread returns what has arrived once it has this many bytes, or has read for this many seconds.
+_BATCH_SIZE: Final = 256 << 10
+_BATCH_TIME: Final = 0.05
+_WRITE_UNIT: Final = 1 << 20  # bytes of an upload for each `write_timeout`
+_PARALLEL_PARTS: Final = 2
+_ALIASES_KEY: Final = "p2pmods-aliases"  # exists once every older object has its alias
 _PART_SIZE: Final = 5 << 20  # the smallest part of a multipart upload that S3 accepts
 _PAGE_SIZE: Final = 1000
+_S3_ENDPOINT: Final = "AWS_ENDPOINT_URL_S3"
 _ENDPOINT_VARIABLES: Final = {
-    "s3": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
+    "s3": (_S3_ENDPOINT, "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
     "gs": ("GOOGLE_BASE_URL",),
     "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
 }
@@ -43,7 +59,6 @@ _MISSING_BUCKET_CODES: Final = ("NoSuchBucket", "ContainerNotFound")
 _NETWORK_CAUSES: Final = {
     "TimedOut": "timed out",
     "dns error": "cannot resolve the host name",
-    "InvalidCertificate": "the server's certificate is invalid or not trusted",
     "IncompleteBody": "the response was cut short",
     "IncompleteMessage": "the server closed the connection",
 }
@@ -61,6 +76,10 @@ class ObjectInfo:
 
 class TooLarge(Unavailable):
     """An object is larger than any valid file of its kind."""
+
+
+class _Untrusted(Unavailable):
+    """`obstore` has rejected the server's certificate."""
 
 
 class NoPermission(Refused):
@@ -92,8 +111,11 @@ class Bucket:
         self.on_damaged: Callable[[str], None] = lambda _: None
         self._from_url: Callable[..., ObjectStore] = from_url
         self._may_create = may_create
-        self._is_plain_http = _endpoint(url).startswith("http://")
-        self._stores: dict[bool, ObjectStore] = {}
+        self._endpoint = _endpoint(url)
+        self._relay = TlsRelay(self._endpoint)
+        self._has_aliases = url.startswith("s3:")
+        self._lacks_aliases = self._has_aliases  # until `add_missing_aliases` has succeeded
+        self._stores: dict[tuple[float, str], ObjectStore] = {}  # by upload timeout and proxy
         self._stores_lock = threading.Lock()
         self._read_limiter = trio.CapacityLimiter(limits.max_reads)
         self._write_limiter = trio.CapacityLimiter(limits.max_writes)
@@ -109,13 +131,13 @@ class Bucket:
     ) -> None:
         """Write an object to `sink` as it arrives. Raises TooLarge if it has more than `limit` bytes.
 
-        `timeout`, if given, replaces `read_timeout` for each chunk.
+        `timeout`, if given, replaces `read_timeout` as the longest time without progress.
         """
 
         def start(store: ObjectStore) -> tuple[int, Iterator[bytes], bytes]:
             response = store.get(key)
-            size, chunks = response.meta["size"], response.stream(_CHUNK_SIZE)
-            return size, chunks, next(chunks, b"") if size <= limit else b""
+            size, chunks = response.meta["size"], response.stream(_MIN_PROGRESS)
+            return size, chunks, _next_batch(chunks) if size <= limit else b""
 
         size, chunks, chunk = await self._read(start, timeout)
         if size > limit:
@@ -124,7 +146,7 @@ class Bucket:
         received = len(chunk)
         while chunk and received < size:
             sink.write(chunk)
-            chunk = await self._read(lambda _: next(chunks, b""), timeout)
+            chunk = await self._read(lambda _: _next_batch(chunks), timeout)
             received += len(chunk)
         if received != size:
             raise Unavailable(BUCKET, f"received {received} of the {size} bytes of {printable(key)}")
@@ -145,54 +167,113 @@ class Bucket:
 
     async def put(self, key: str, content: bytes | IO[bytes], size: int = 0) -> None:
         """Create or replace an object atomically. `content` may be a file of `size` bytes, which is sent in parts."""
-        timeout = self.limits.write_timeout * (1 + size // _PART_SIZE)
-        await self._call(
-            lambda store: store.put(key, content, chunk_size=_PART_SIZE, max_concurrency=2), timeout, is_write=True
-        )
+        for name in self._names(key):
+            await self._write(partial(_put, name, content), size)
 
     async def delete(self, key: str) -> None:
         """Delete an object. Some stores raise NotFound if it does not exist."""
-        await self._call(lambda store: store.delete(key), self.limits.write_timeout, is_write=True)
+        for name in self._names(key):
+            await self._write(partial(lambda name, store: store.delete(name), name))
+
+    async def add_missing_aliases(self) -> None:
+        """Copy the objects that an older release wrote without an alias. This lists the bucket once in its life."""
+        if self._lacks_aliases and await self.head(_ALIASES_KEY) is None:
+            async for page in self.pages():
+                for found in page:
+                    if "+" in found.key and found.size <= MAX_ZIP and await self.head(alias_key(found.key)) is None:
+                        with suppress(NotFound):  # It has been deleted since.
+                            await self._write(partial(_copy_to_alias, found.key), found.size)
+            await self.put(_ALIASES_KEY, b"")
+        self._lacks_aliases = False
+
+    def _names(self, key: str) -> list[str]:
+        """Return the keys of an object's copies. The alias is first, so that an interrupted change is repeated."""
+        return [alias_key(key), key] if self._has_aliases and "+" in key else [key]
 
     async def _read(self, call: Callable[[ObjectStore], T], timeout: float = 0.0) -> T:
-        return await self._call(call, timeout or self.limits.read_timeout, is_write=False)
+        return await self._call(call, timeout or self.limits.read_timeout, upload_timeout=0.0)
 
-    async def _call(self, call: Callable[[ObjectStore], T], timeout: float, *, is_write: bool) -> T:
+    async def _write(self, call: Callable[[ObjectStore], object], size: int = 0) -> None:
+        units, timeout = 1 + size // _WRITE_UNIT, self.limits.write_timeout
+        request_units = 1 if units == 1 else _PARALLEL_PARTS * _PART_SIZE // _WRITE_UNIT
+        await self._call(call, timeout * units, upload_timeout=timeout * request_units)
+
+    async def _call(self, call: Callable[[ObjectStore], T], timeout: float, *, upload_timeout: float) -> T:
         def run() -> T:
             try:
-                return call(self._store(is_write=is_write))
+                return call(self._store(upload_timeout))
             except BaseException as error:  # A panic in Rust is not an Exception.
                 raise _translate(error) from None
 
-        limiter = self._write_limiter if is_write else self._read_limiter
+        limiter = self._write_limiter if upload_timeout else self._read_limiter
         with lag_tolerant_timeout(timeout):
+            try:
+                return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=limiter)
+            except _Untrusted:
+                if not self._endpoint.startswith("https:") or not await self._relay.start():
+                    raise
             return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=limiter)
         raise Unavailable(BUCKET, f"no response within {timeout:g} s")
 
-    def _store(self, *, is_write: bool) -> ObjectStore:
-        """Return the store for reading or for writing. It is created on first use, which loads the root certificates.
+    def _store(self, upload_timeout: float) -> ObjectStore:
+        """Return the store for uploads, or for reads if `upload_timeout` is 0. Its first use loads the certificates.
 
         The two differ because the stall timeout would also count the time that an upload takes to send.
         """
         with self._stores_lock:
-            if is_write not in self._stores:
-                self._stores[is_write] = self._from_url(self.url, **self._options(is_write=is_write))
-            return self._stores[is_write]
+            key = upload_timeout, self._relay.proxy_url
+            if key not in self._stores:
+                # This variable would override the relay's endpoint, and `obstore` has no option that matches it.
+                hidden = os.environ.pop(_S3_ENDPOINT, None) if key[1] else None
+                try:
+                    self._stores[key] = self._from_url(self.url, **self._options(*key))
+                finally:
+                    if hidden is not None:
+                        os.environ[_S3_ENDPOINT] = hidden
+            return self._stores[key]
 
-    def _options(self, *, is_write: bool) -> dict[str, Any]:
+    def _options(self, upload_timeout: float, relay_url: str) -> dict[str, Any]:
         if self.url.startswith("file:"):
-            return {"mkdir": is_write or self._may_create}
-        limits = self.limits
+            return {"mkdir": bool(upload_timeout) or self._may_create}
+        limits, config = self.limits, {}
         client: ClientConfig = {"connect_timeout": timedelta(seconds=limits.connect_timeout)}
-        if is_write:
-            client["timeout"] = timedelta(seconds=limits.write_timeout)
+        if upload_timeout:
+            client["timeout"] = timedelta(seconds=upload_timeout)
         else:
             client["timeout"] = timedelta(days=1)  # Each chunk has its own deadline.
             client["read_timeout"] = timedelta(seconds=limits.stall_timeout)
-        if self._is_plain_http:
+        if relay_url:
+            client["proxy_url"] = relay_url
+            config = {"base_url" if self.url.startswith("gs:") else "endpoint": self._relay.plain_endpoint}
+        elif any(cert_locations(os.environ)):  # `obstore` ignores them on macOS and Windows.
+            roots = client_context(os.environ, []).get_ca_certs(binary_form=True)
+            client["root_certificate"] = "".join(map(ssl.DER_cert_to_PEM_cert, roots))
+        if relay_url or self._endpoint.startswith("http://"):
             client["allow_http"] = True
         retry: RetryConfig = {"max_retries": limits.retries, "retry_timeout": timedelta(seconds=limits.stall_timeout)}
-        return {"client_options": client, "retry_config": retry}
+        return {"client_options": client, "retry_config": retry, **config}
+
+
+def _next_batch(chunks: Iterator[bytes]) -> bytes:
+    """Return the next bytes of a download, or none at its end. Blocks for one chunk longer than _BATCH_TIME."""
+    batch, deadline = bytearray(), time.monotonic() + _BATCH_TIME
+    for chunk in chunks:
+        batch += chunk
+        if len(batch) >= _BATCH_SIZE or time.monotonic() >= deadline:
+            break
+    return bytes(batch)
+
+
+def _put(key: str, content: bytes | IO[bytes], store: ObjectStore) -> None:
+    if not isinstance(content, bytes):
+        content.seek(0)
+    store.put(key, content, chunk_size=_PART_SIZE, max_concurrency=_PARALLEL_PARTS)
+
+
+def _copy_to_alias(key: str, store: ObjectStore) -> None:
+    with tempfile.TemporaryFile() as file:  # Not every S3-compatible server can copy an object itself.
+        file.writelines(store.get(key).stream(_BATCH_SIZE))
+        _put(alias_key(key), file, store)
 
 
 def _endpoint(url: str) -> str:
@@ -231,6 +312,9 @@ def _translate(error: BaseException) -> SourceError:
         return Unavailable(BUCKET, reason)
     if not isinstance(error, Exception):
         return Unavailable(BUCKET, "invalid endpoint or credentials", advice="check them for stray whitespace")
+    if "InvalidCertificate" in text:
+        advice = "check the endpoint, or set SSL_CERT_FILE to a file with the certificate of the server or its CA"
+        return _Untrusted(BUCKET, "the server's certificate is invalid or not trusted", advice=advice)
     os_error = _OS_ERROR.search(text)
     cause = os_error[1] if os_error else next((said for mark, said in _NETWORK_CAUSES.items() if mark in text), "")
     cause = cause or re.sub(r"\S+://\S+", "URL", summary)

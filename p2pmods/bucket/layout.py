@@ -19,6 +19,15 @@ def file_key(key: FileKey) -> str:
     return key.url_path
 
 
+def alias_key(key: str) -> str:
+    """Return the key that Amazon S3 reads when the `go` command requests `key`.
+
+    `go` does not escape the `+` of `+incompatible`, and S3 reads a `+` in a URL as a space. So an S3 bucket has such
+    objects under both keys. Nodes escape the `+`, and ignore the keys with a space, which is invalid in a version.
+    """
+    return key.replace("+", " ")
+
+
 def versions_prefix(path: str) -> str:
     """Return the prefix of the files of all versions of the module `path`."""
     return f"{escape_path(path)}/@v/"

@@ -16,8 +16,10 @@ class BucketLimits:
     retries: int = 2  # Of a request that ended in a 5xx status or a broken connection.
     connect_timeout: float = 3.0
     stall_timeout: float = 10.0  # For a download that receives no bytes at all.
-    read_timeout: float = 30.0  # For a response, a chunk of a download or a page of a listing, including retries.
-    write_timeout: float = 120.0  # For a small upload, or one part of a large one.
+    read_timeout: float = (
+        30.0  # For a response, the next 4 KiB of a download or a page of a listing, including retries.
+    )
+    write_timeout: float = 120.0  # For each MiB of an upload, whose progress cannot be observed.
     list_timeout: float = 60.0  # For listing the versions of one module.
     fail_fast_timeout: float = 1.0  # Replaces `read_timeout` while the upstream can deliver the file too.
     miss_ttl: float = 30.0  # How long a version counts as missing, unless no other source has it.

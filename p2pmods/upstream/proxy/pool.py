@@ -144,9 +144,12 @@ class ConnectionPool:
 
         Raises ConnectFailed, or Unreachable or UpstreamRefused if the settings are unusable.
         """
+        return UpstreamConnection(await self.open_stream(url, watchdog))
+
+    async def open_stream(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
+        """Like `connect`, for a caller that speaks HTTP itself and closes the stream."""
         try:
-            stream = await watchdog.watch(partial(self._open, url, watchdog), close=lambda stream: stream.close())
-            return UpstreamConnection(stream)
+            return await watchdog.watch(partial(self._open, url, watchdog), close=lambda stream: stream.close())
         except (OSError, ConnectionLost) as error:
             raise ConnectFailed(root_cause_message(error)) from error
 
