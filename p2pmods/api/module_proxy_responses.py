@@ -5,9 +5,11 @@ from __future__ import annotations
 import io
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.fetch.probe_failure_filter import may_be_probe
 from p2pmods.gomod.module import FileKind
 from p2pmods.httpd.message import FileBody, Response, text
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.upstream.errors import UpstreamFailed
 
 if TYPE_CHECKING:
     from p2pmods.fetch.version_lists import VersionResponse
@@ -66,6 +68,9 @@ def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = 
     enough for `go` to print.
     """
     reason = "" if is_reported else failure.text()
+    cause = failure.tried[-1] if failure.tried and failure.mark is None else None
+    if isinstance(cause, UpstreamFailed) and cause.is_skippable and may_be_probe(failure.name):
+        return text(404, reason, [NO_STORE])  # Any other status would keep `go` from trying the parent paths.
     match failure.verdict:
         case FailureVerdict.NOT_FOUND:
             return text(404, reason, [CACHE_ONE_MINUTE])

@@ -3,6 +3,8 @@
 The directory is laid out like a module proxy, and its copy of the checksum database verifies most files. A private
 version is accepted if its manifest was signed by nodes in the `signers` setting. Any other file is stored as
 *pinned*: it is served only to commands whose go.sum lists its hash. Pinning does not protect a file from eviction.
+If a public file is pinned only because the checksum database did not answer, its result has a reason, and the import
+fails.
 
 Private modules from another proxy's storage have no manifests, and may exist nowhere else. With
 `--trust-private`, they are published on this node, which then signs them and never evicts them.
@@ -18,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.control.publishing import NotPublishable, VersionConflict
 from p2pmods.errors import (
     MalformedData,
@@ -31,13 +34,15 @@ from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.ingest.prover import REQUIRED_PROOF_TIMEOUT
 from p2pmods.ingest.spool import Spool
-from p2pmods.store.files.manifests import read_manifest
+from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.free_space import using_reserved_space
 from p2pmods.sumdb_client.upstream_source import RemoteLog
 from p2pmods.trust.evidence import Signed, Source, SourceKind
 from p2pmods.trust.file_verification import ExpectedHash
-from p2pmods.upstream.file_url import fetch_from_directory
+from p2pmods.trust.manifest import open_manifest
+from p2pmods.upstream.file_url import fetch_from_directory, is_read_failure
 from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.upstream.sink import BytesSink
 
@@ -87,10 +92,21 @@ class ImportJob:
         url = self.directory.as_uri()
         await fetch_from_directory(url, key.url_path, RESOURCE_KINDS[key.kind], sink, follow_links=False)
 
+    async def read_optional(self, name: str, kind: ResourceKind) -> bytes:
+        """Return a file, or no bytes if it is missing or invalid. Raises SourceError if it cannot be read."""
+        sink = BytesSink()
+        try:
+            await fetch_from_directory(self.directory.as_uri(), name, kind, sink, follow_links=False)
+        except SourceError as error:
+            if is_read_failure(error):
+                raise
+            return b""
+        return sink.getvalue()
+
 
 @dataclass(frozen=True, slots=True)
 class ImportResult:
-    """The result for one file. If the file was refused, `size` is 0 and `reason` says why."""
+    """The result for one file. `reason` says what has failed, if anything. A refused file has the `size` 0."""
 
     key: FileKey
     outcome: ImportOutcome
@@ -183,19 +199,36 @@ class Importer:
         refused = [result for key in keys if (result := self._refusal(key))]
         keys = [key for key in keys if all(key != result.key for result in refused)]
         missing = [key for key in keys if not final_file_nowait(self._store, key)]
-        if await self._may_publish(job, module, keys):
-            return refused + await self._publish(job, module, keys)
-        if any(map(self._prover.needs_proof, missing)):
-            # Ignore errors: if the directory lacks the record, `_ingest` looks it up upstream.
-            with suppress(SourceError, SumdbError):
-                await self._sumdb.prove_from(module, log)
+        try:
+            if await self._may_publish(job, module, keys):
+                return refused + await self._publish(job, module, keys)
+        except (SourceError, StoreError, MalformedData, ZipRefused, NotPublishable, VersionConflict) as error:
+            return refused + [ImportResult(key, ImportOutcome.REFUSED, reason=_reason(error)) for key in keys]
+        failure = await self._look_up(module, log) if any(map(self._prover.needs_proof, missing)) else ""
         held = [ImportResult(key, ImportOutcome.HELD) for key in keys if key not in missing]
         imported = [
-            await self._import_file(job, key)
+            await self._import_file(job, key, failure)
             for key in missing
             if key.kind is not FileKind.INFO or self._has_mod(module)
         ]
         return refused + held + imported
+
+    async def _look_up(self, module: ModuleVersion, log: RemoteLog) -> str:
+        """Get the version's record from `log` or the checksum database. If that gives no answer, return why."""
+        with suppress(SourceError, SumdbError):
+            await self._sumdb.prove_from(module, log)
+        if self._sumdb.cached_proof(module) is not None:
+            return ""
+        cause = "timed out"
+        with timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT):
+            try:
+                with suppress(NotFound):
+                    await self._prover.start(module).wait()
+            except (SourceError, SumdbError, StoreError) as error:
+                cause = _reason(error)
+            else:
+                return ""
+        return f"not verified, because the checksum database is unreachable: {cause}"
 
     def _refusal(self, key: FileKey) -> ImportResult | None:
         """Return the result for a blocked file. A denied version's metadata is not blocked, only its zip."""
@@ -208,24 +241,21 @@ class Importer:
             job.trusts_private
             and not self._privacy.may_ask_sumdb(module.path)
             and {FileKind.MOD, FileKind.ZIP} <= {key.kind for key in keys}
-            and await self._signed_hash(job.directory, FileKey(module, FileKind.ZIP)) is None
+            and await self._signed_hash(job, FileKey(module, FileKind.ZIP)) is None
         )
 
     async def _publish(self, job: ImportJob, module: ModuleVersion, keys: list[FileKey]) -> list[ImportResult]:
-        mod, info_text, info = BytesSink(), BytesSink(), synthesize_info(module)
-        with suppress(SourceError, MalformedData):
-            await job.read(FileKey(module, FileKind.INFO), info_text)
-            info = version_and_time(parse_info(info_text.getvalue()))
+        mod, info = BytesSink(), synthesize_info(module)
+        with suppress(MalformedData):
+            name = FileKey(module, FileKind.INFO).url_path
+            info = version_and_time(parse_info(await job.read_optional(name, ResourceKind.INFO)))
+        await job.read(FileKey(module, FileKind.MOD), mod)
+        content = self._store.temp()
         try:
-            await job.read(FileKey(module, FileKind.MOD), mod)
-            content = self._store.temp()
-            try:
-                await job.read(FileKey(module, FileKind.ZIP), content)
-                published = await self._publisher.adopt(module, content, mod.getvalue(), info, job.source)
-            finally:
-                content.discard()
-        except (SourceError, StoreError, MalformedData, ZipRefused, NotPublishable, VersionConflict) as error:
-            return [ImportResult(key, ImportOutcome.REFUSED, reason=_reason(error)) for key in keys]
+            await job.read(FileKey(module, FileKind.ZIP), content)
+            published = await self._publisher.adopt(module, content, mod.getvalue(), info, job.source)
+        finally:
+            content.discard()
         return [
             ImportResult(key, ImportOutcome.PUBLISHED if published.is_new else ImportOutcome.HELD) for key in keys
         ]
@@ -239,31 +269,31 @@ class Importer:
         mod = FileKey(module, FileKind.MOD)
         return self._write_behind.get(mod) is not None or bool(self._store.indexed_copies(mod))
 
-    async def _import_file(self, job: ImportJob, key: FileKey) -> ImportResult:
+    async def _import_file(self, job: ImportJob, key: FileKey, lookup_failure: str) -> ImportResult:
         spool = Spool(self._store.temp)
         source = Source(SourceKind.IMPORT, job.source, time.time())
         try:
             await job.read(key, spool)
-            size = spool.size
-            return ImportResult(key, await self._ingest(job.directory, key, spool, source), size)
+            size, outcome = spool.size, await self._ingest(job, key, spool, source)
+            return ImportResult(key, outcome, size, lookup_failure if outcome is ImportOutcome.PINNED else "")
         except (SourceError, StoreError, MalformedData) as error:
             spool.discard()
             return ImportResult(key, ImportOutcome.REFUSED, reason=_reason(error))
 
-    async def _ingest(self, directory: Path, key: FileKey, spool: Spool, source: Source) -> ImportOutcome:
+    async def _ingest(self, job: ImportJob, key: FileKey, spool: Spool, source: Source) -> ImportOutcome:
         content = spool.content()
         if key.kind is FileKind.INFO:
             info = format_info(version_and_time(parse_info(spool.read(0, spool.size))))
             await self._ingester.ingest_metadata(key, info, source)
             return ImportOutcome.IMPORTED
-        if is_toolchain(key.module.path) or await self._prover.expected_hashes(key, is_required=True):
+        if is_toolchain(key.module.path) or self._prover.cached_hashes(key):
             if key.kind is FileKind.ZIP:
                 await self._ingester.ingest_zip(key, content, source)
             else:
                 await self._ingester.ingest_metadata(key, spool.read(0, spool.size), source)
                 spool.discard()
             return ImportOutcome.IMPORTED
-        expected_hash = None if self._prover.needs_proof(key) else await self._signed_hash(directory, key)
+        expected_hash = None if self._prover.needs_proof(key) else await self._signed_hash(job, key)
         if expected_hash is not None:
             await self._ingester.ingest_signed(key, content, source, expected_hash)
             return ImportOutcome.IMPORTED
@@ -273,11 +303,14 @@ class Importer:
         self._store.pinned.mark_expendable(key, result.h1)
         return ImportOutcome.PINNED
 
-    async def _signed_hash(self, directory: Path, key: FileKey) -> ExpectedHash | None:
-        """Return the hash in the manifest next to the file, or None if there is no trusted manifest."""
-        signed = await trio.to_thread.run_sync(read_manifest, directory, key.module)
-        h1 = None if signed is None else signed.manifest.h1(key.kind)
-        if signed is None or h1 is None or not await self._manifests.import_manifest(signed):
+    async def _signed_hash(self, job: ImportJob, key: FileKey) -> ExpectedHash | None:
+        """Return the hash in the manifest next to the file, or None without a trusted one. Raises SourceError."""
+        try:
+            signed = open_manifest(await job.read_optional(manifest_name(key.module), ResourceKind.SUMDB), key.module)
+        except MalformedData:
+            return None
+        h1 = signed.manifest.h1(key.kind)
+        if h1 is None or not await self._manifests.import_manifest(signed):
             return None
         return ExpectedHash(h1, Signed(tuple(sorted(signed.signatures))))
 

@@ -76,6 +76,7 @@ class BucketModules:
         privacy: Privacy,
         limits: SearchLimits,
     ) -> None:
+        self.url = reader.source().id
         self._reader = reader
         self._ingester = ingester
         self._prover = prover

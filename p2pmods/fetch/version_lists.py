@@ -2,7 +2,7 @@
 
 These responses can change, so the node requests them from the upstream every time, as `go` does, and a tag that was
 just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
-response.
+response. Versions that were imported or published here are added, because their origin may no longer have them.
 
 Offline, the node builds a list from the versions that it, its bucket or its neighbors (the peers that it asks
 directly) can deliver. If the highest version that it has ever seen is not among them, the request fails with an error
@@ -29,13 +29,14 @@ import trio
 
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError, StoreError, Unavailable
 from p2pmods.fetch.cache_contents import complete_versions
 from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.withdrawals import refused_failure
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
+from p2pmods.gomod.semver import is_pseudo_version
 from p2pmods.gomod.version_list import format_list, parse_list, sort_versions
 from p2pmods.gomod.version_list import latest as latest_of
 from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
@@ -112,6 +113,7 @@ class VersionLists:
         self._upstream = sources.upstream
         self._peers = sources.peers
         self._buckets = [bucket for bucket in (sources.bucket, sources.private_bucket) if bucket is not None]
+        self._bucket_url = "" if sources.bucket is None else sources.bucket.url
         self._write_behind = sources.write_behind
         self._local_files = local_files
         self._fetcher = fetcher
@@ -213,7 +215,7 @@ class VersionLists:
                     raise
             # There is no cached answer, and the connection may be even slower, so retry without a timeout.
             return await self._request_upstream(path, query_key, request, math.inf)
-        allowed = await self._apply_rules(path, query_key, checked)
+        allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, checked))
         if allowed is not checked:
             _, newest = await _parse(path, query_key, allowed)
         shown, withheld = await self._apply_cooldown(path, query_key, allowed), ""
@@ -251,14 +253,39 @@ class VersionLists:
         saved = self._load(path, query_key)
         is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
         if saved is not None and is_transient:
-            allowed = await self._apply_rules(path, query_key, saved.body)
+            allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
             return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
         try:
             peer_versions = await self._peer_versions(path, tried[-1]) + await self._bucket_versions(path, tried[-1])
-            return await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
+            response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
             self._failures.add(failure)
             raise
+        if isinstance(tried[-1], Refused):  # The client cannot tell that an expired token hides newer versions.
+            self._failures.count(FetchFailed(_name(path, query_key), FailureVerdict.REFUSED, tried))
+        return response
+
+    async def _add_imported(self, path: str, query_key: str, body: bytes) -> bytes:
+        """Return the upstream's response as it would be if the upstream had the imported versions too."""
+        if query_key not in (_LIST, _LATEST):
+            return body
+        try:
+            imported = await trio.to_thread.run_sync(self._store.imported_versions, path, self._bucket_url)
+        except StoreError:  # `_save` reports it.
+            return body
+        if imported and query_key == _LIST:
+            return await trio.to_thread.run_sync(_add_tags, body, imported)
+        if imported and latest_of([*imported, version := parse_info(body).version]) != version:
+            with suppress(MalformedData, FetchFailed):  # The list decides, because a version may be retracted.
+                return await self._latest_listed(path)
+        return body
+
+    async def _latest_listed(self, path: str) -> bytes:
+        """Return the `.info` of the version that `go` would choose from the list. Raises MalformedData if none."""
+        newest = await resolve_latest(path, (await self._list(path)).body, self._cooldown.read_mod)
+        result = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
+        assert result.body is not None
+        return result.body
 
     async def _peer_versions(self, path: str, failure: SourceError) -> list[str]:
         """Return the versions that neighbors can deliver.
@@ -340,12 +367,9 @@ class VersionLists:
         if not await self._cooldown.is_young(ModuleVersion(path, version)):
             return body
         try:
-            newest = await resolve_latest(path, (await self._list(path)).body, self._cooldown.read_mod)
+            return await self._latest_listed(path)
         except MalformedData:  # the list is empty, or has only retracted versions
             raise await self._all_hidden(path, _LATEST, version) from None
-        result = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
-        assert result.body is not None
-        return result.body
 
     async def _check_untagged(self, path: str) -> None:
         """Raise AllTooYoung if the newest commit of a module without tags is too young.
@@ -423,6 +447,13 @@ class VersionLists:
             hint = f"{_strip_prefix(query_key)} last resolved to {version}, which is not cached"
             raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
         return VersionResponse(saved.body, SourceKind.STORE)
+
+
+def _add_tags(body: bytes, versions: list[str]) -> bytes:
+    """Return a version list with those of `versions` that are not pseudo-versions. Blocks if the list is long."""
+    lines = {version: version for version in versions if not is_pseudo_version(version)}
+    lines |= {line.partition(" ")[0]: line for line in body.decode().splitlines()}
+    return "".join(f"{lines[version]}\n" for version in sort_versions(lines)).encode()
 
 
 def _has_directory(result: FetchResult, path: str) -> bool:

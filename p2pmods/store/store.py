@@ -373,6 +373,13 @@ class Store:
         """Return the module paths that have a version published on this node. Blocks. Raises StoreError."""
         return self._core.rows.published_paths()
 
+    def imported_versions(self, path: str, bucket_url: str) -> list[str]:
+        """Return the versions of `path` whose zips were published or imported. Blocks. Raises StoreError.
+
+        Reading a public version from the node's own bucket, at `bucket_url`, is a download and does not count.
+        """
+        return self._core.rows.imported_versions(path, bucket_url)
+
     def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions of a module path that have files in the store, in semver order."""
         return self._core.file_proxy.versions(path)

@@ -17,7 +17,11 @@ class FailedAttempt:
 
 
 class UpstreamFailed(SourceError):
-    """An upstream, or the whole GOPROXY list, failed. `attempts` lists the upstreams that were tried, in order."""
+    """An upstream, or the whole GOPROXY list, failed. `attempts` lists the upstreams that were tried, in order.
+
+    `is_skippable` is true for a failure of version control after which `go` alone would go on to look for a package
+    in the parent directories of its path. Through a proxy, only a 404 lets it do that.
+    """
 
     def __init__(
         self,
@@ -27,8 +31,10 @@ class UpstreamFailed(SourceError):
         status: int | None = None,
         attempts: tuple[FailedAttempt, ...] = (),
         advice: str = "",
+        is_skippable: bool = False,
     ) -> None:
         super().__init__(source, reason, advice=advice)
+        self.is_skippable = is_skippable
         self.attempts = attempts or (FailedAttempt(source, reason, status),)
 
 
@@ -114,4 +120,6 @@ class StepFailures:
         if self._is_on_no_proxy and isinstance(best, Unreachable):
             reason = f"not found on any proxy, and its repository is unreachable: {best.reason}"
             return NotOnAnyProxy(best.source, reason, attempts=self._attempts)
-        return type(best)(best.source, best.reason, attempts=self._attempts, advice=best.advice)
+        return type(best)(
+            best.source, best.reason, attempts=self._attempts, advice=best.advice, is_skippable=best.is_skippable
+        )

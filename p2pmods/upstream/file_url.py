@@ -10,9 +10,9 @@ from urllib.parse import unquote, urlsplit
 
 import trio
 
-from p2pmods.errors import printable
+from p2pmods.errors import NotFound, SourceError, printable
 from p2pmods.store.datadir.fs import is_inside, stream_regular
-from p2pmods.upstream.errors import UpstreamNotFound, UpstreamRefused, UpstreamUnavailable
+from p2pmods.upstream.errors import UpstreamFailed, UpstreamNotFound, UpstreamRefused, UpstreamUnavailable
 from p2pmods.upstream.proxy.transfer import Transfer
 
 if TYPE_CHECKING:
@@ -56,6 +56,12 @@ async def fetch_from_directory(
     except OSError as error:
         raise UpstreamUnavailable(url, f"{error.strerror}: {printable(path)}") from error
     transfer.finish()
+
+
+def is_read_failure(error: SourceError) -> bool:
+    """Return whether `error` means that a file could not be read, rather than that it is missing or invalid."""
+    is_invalid = isinstance(error, UpstreamFailed) and error.attempts[-1].status == 200  # as `Transfer` reports it
+    return not is_invalid and not isinstance(error, NotFound)
 
 
 def _open(url: str, path: str, follow_links: bool) -> BinaryIO:

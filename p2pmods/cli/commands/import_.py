@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 
 BATCH_SIZE: Final = 50  # Files per request and progress update. A batch grows to keep a version's files together.
 BATCH_BYTES: Final = 256 << 20  # A batch also ends once it is this large.
-MAX_FAILURES: Final = 1000  # Rejected files whose reasons are kept. The summary counts all of them.
+MAX_FAILURES: Final = 1000  # Failures whose reasons are kept. The summary counts all rejected files.
 MAX_PATHS_SHOWN: Final = 5
 
 
 def import_modules(flags: Mapping[str, object], location: str, *, trusts_private: bool) -> int:
-    """Import every module file at `location`, continuing past rejected files. Return 1 if any was rejected."""
+    """Import every module file at `location`, continuing past failures. Return 1 if there was any."""
     source, totals = open_source(location), Totals()
     private = load_private(flags, os.environ)
     options = {"offline": load_offline(flags, os.environ), "trust_private": trusts_private}
@@ -58,23 +58,23 @@ def import_modules(flags: Mapping[str, object], location: str, *, trusts_private
 
 async def _import_all(node: RunningNode, source: ImportSource, options: Mapping[str, object], totals: Totals) -> None:
     is_empty = True
-    async with aclosing(_batches(source)) as batches:
+    async with aclosing(_batches(source, totals)) as batches:
         async for batch in batches:
             results, is_empty = await import_batch(node, source, batch, options), False
             if any(reason for *_, reason in results):
                 await source.check_available()
             totals.add(results)
-    if is_empty:
+    if is_empty and not totals.failures:
         raise UserError(
             f"no modules found in {printable(source.name, 500)}"
             f"\nhint: specify the root of Athens' storage, a seed's bucket, or the result of `{suggest('export')}`"
         )
 
 
-async def _batches(source: ImportSource) -> AsyncGenerator[list[SourceFile]]:
+async def _batches(source: ImportSource, totals: Totals) -> AsyncGenerator[list[SourceFile]]:
     batch: dict[object, SourceFile] = {}  # A source may have the same file in two layouts.
     previous = None
-    async with aclosing(source.files()) as files:
+    async with aclosing(source.files(totals.add_failure)) as files:
         async for file in files:
             is_full = len(batch) >= BATCH_SIZE or sum(item.size for item in batch.values()) >= BATCH_BYTES
             if is_full and file.key.module != previous:
@@ -95,13 +95,19 @@ _OUTCOMES: Final = {
 
 
 class Totals:
-    """The results so far. `failures` has the reasons for the first rejected files, by name."""
+    """The results so far. `failures` has the reasons for the first files that failed, by name."""
 
     def __init__(self) -> None:
         self.failures: dict[str, str] = {}
         self._counts = Counter[tuple[str, str]]()  # by outcome and noun
         self._bytes = 0
         self._pinned_paths: set[str] = set()
+        self._has_lookup_failed = False
+
+    def add_failure(self, name: str, reason: str) -> None:
+        """Record a file or directory that has failed."""
+        if len(self.failures) < MAX_FAILURES:
+            self.failures[printable(name, 500)] = reason
 
     def add(self, results: Sequence[FileResult]) -> None:
         """Count the results of a batch."""
@@ -113,8 +119,9 @@ class Totals:
                 self._counts[outcome, "module" if name.endswith(".zip") else "go.mod file"] += 1
         for name, outcome, length, reason in results:
             self._bytes += length if outcome == "taken" else 0
-            if reason and len(self.failures) < MAX_FAILURES:
-                self.failures[name] = reason
+            if reason:
+                self.add_failure(name, reason)
+                self._has_lookup_failed |= outcome == "pinned"
             if outcome == "pinned" and len(self._pinned_paths) <= MAX_PATHS_SHOWN:
                 self._pinned_paths.add(name.partition("@")[0])
 
@@ -126,11 +133,16 @@ class Totals:
     def summary(self) -> list[str]:
         """Return `Imported 40 modules (34 MB).`, and a line for each other outcome."""
         paths = sorted(self._pinned_paths)
+        advice = (
+            "run the command again when the checksum database is reachable"
+            if self._has_lookup_failed
+            else "to serve your private modules to every client, list them in GOPRIVATE and import them again with "
+            "`--trust-private`"
+        )
         notes = {
             "pinned": " Unverified files are served only to builds whose go.sum has a matching hash, and may be "
             f"evicted.\n  {', '.join(paths[:MAX_PATHS_SHOWN])}{', …' if len(paths) > MAX_PATHS_SHOWN else ''}\n"
-            "hint: to serve your private modules to every client, list them in GOPRIVATE and import them again with "
-            "`--trust-private`"
+            f"hint: {advice}"
         }
         return [
             f"Imported {self.text('taken') or '0 modules'} ({size(self._bytes)}).",

@@ -13,9 +13,10 @@ import trio
 
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.errors import SourceError, UserError, describe_error
+from p2pmods.errors import SourceError, UserError, describe_error, printable
 from p2pmods.gomod.module import FileKind
 from p2pmods.store.files.manifests import manifest_name
+from p2pmods.upstream.file_url import is_read_failure
 from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 
 if TYPE_CHECKING:
@@ -59,19 +60,32 @@ async def import_batch(
             if file.key.kind is FileKind.MOD and str(file.key) in plan["private"]:
                 wanted[manifest_name(file.key.module)] = (manifest_name(file.key.module), ResourceKind.SUMDB)
         failures = await _copy(source, wanted, directory)
-        reasons = {str(file.key): failures[file.key.url_path] for file in needed if file.key.url_path in failures}
+        # A version is skipped if any part is unreadable, or it would be stored without its time or its signatures.
+        skipped = {
+            file.key.module: f"cannot read {printable(wanted[name][0])}: {failures[name].reason}"
+            for file in needed
+            for name in (file.key.url_path, manifest_name(file.key.module))
+            if name in failures and is_read_failure(failures[name])
+        }
+        reasons = {str(file.key): error.reason for file in needed if (error := failures.get(file.key.url_path))}
+        rest = [file for file in files if file.key.module not in skipped]
         return [
-            (name, outcome, size, reason and reasons.get(name, reason))
-            for name, outcome, size, reason in post("import", directory, files)["files"]
+            *((str(file.key), "refused", 0, skipped[file.key.module]) for file in files if file not in rest),
+            *(
+                (name, outcome, size, reason and reasons.get(name, reason))
+                for name, outcome, size, reason in (post("import", directory, rest)["files"] if rest else [])
+            ),
         ]
 
 
-async def _copy(source: ImportSource, files: Mapping[str, tuple[str, ResourceKind]], root: Path) -> dict[str, str]:
-    """Copy files below `root`, and return the reasons for those that cannot be read.
+async def _copy(
+    source: ImportSource, files: Mapping[str, tuple[str, ResourceKind]], root: Path
+) -> dict[str, SourceError]:
+    """Copy files below `root`, and return the errors of those that fail.
 
     `files` maps the name of each copy to its name in the source and its kind.
     """
-    failures: dict[str, str] = {}
+    failures: dict[str, SourceError] = {}
     disk_errors: list[OSError] = []
     limiter = trio.CapacityLimiter(MAX_CONCURRENT_COPIES)
 
@@ -82,7 +96,7 @@ async def _copy(source: ImportSource, files: Mapping[str, tuple[str, ResourceKin
                 await source.download(name, kind, sink)
                 sink.write(b"")  # Creates the file if it is empty.
             except SourceError as error:
-                failures[target] = error.reason
+                failures[target] = error
                 sink.restart()
             except OSError as error:
                 disk_errors.append(error)

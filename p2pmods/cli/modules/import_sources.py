@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.modules.proxy_tree import ProxyTree
-from p2pmods.cli.terminal.output import warn
 from p2pmods.config.bucket_url import parse_bucket_url
 from p2pmods.errors import InvalidPath, InvalidVersion, SourceError, UsageError, UserError, describe_error, printable
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
@@ -26,10 +25,12 @@ from p2pmods.store.datadir.layout import VERSIONS_DIR
 from p2pmods.upstream.file_url import fetch_from_directory, file_path
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator
+    from collections.abc import AsyncGenerator, Callable
 
     from p2pmods.upstream.limits import ResourceKind
     from p2pmods.upstream.sink import Sink
+
+    OnFailure = Callable[[str, str], None]  # takes a file name and the reason
 
 MAX_ENTRIES: Final = 3_000_000  # Maximum number of directory entries examined in the search for modules.
 _ELEMENT: Final = re.compile(r"[A-Za-z0-9_~!-][A-Za-z0-9._~!+-]*")  # One element of a module path, or a version.
@@ -72,8 +73,11 @@ class DirectorySource:
         self.root = self._tree.root
         self.name = str(self.root)
 
-    async def files(self) -> AsyncGenerator[SourceFile]:
-        """Yield the module files, one directory at a time. Raises UserError if there are too many names."""
+    async def files(self, on_failure: OnFailure = lambda _name, _reason: None) -> AsyncGenerator[SourceFile]:
+        """Yield the module files, one directory at a time. Raises UserError if there are too many names.
+
+        `on_failure` is called for each name that may have modules but cannot be read.
+        """
         seen, pending = 0, [""]
         while pending:
             prefix, found, directories = pending.pop(), [], []
@@ -86,13 +90,16 @@ class DirectorySource:
                                 "\nhint: specify the directory that contains the modules"
                             )
                         name = prefix + entry.name
-                        if entry.is_file(follow_symlinks=False) and (key := parse_name(name)):
+                        key, may_lead = parse_name(name), _may_lead_to_modules(prefix, entry.name)
+                        if entry.is_dir(follow_symlinks=False):
+                            directories += [f"{name}/"] if may_lead else []
+                        elif key and entry.is_file(follow_symlinks=False):
                             found.append(SourceFile(key, name, entry.stat(follow_symlinks=False).st_size))
-                        elif _may_lead_to_modules(prefix, entry.name) and entry.is_dir(follow_symlinks=False):
-                            directories.append(f"{name}/")
+                        elif key or (may_lead and entry.is_symlink() and not os.path.isfile(entry)):  # noqa: PTH113
+                            on_failure(entry.path, "skipped, because it is a link or a special file")
             except OSError as error:
                 self._check_present()
-                warn(f"skipping {printable(str(self.root / prefix), 500)}: {describe_error(error)}")
+                on_failure(str(self.root / prefix), describe_error(error))
             pending += sorted(directories, reverse=True)
             for file in sorted(found, key=lambda file: file.key):
                 yield file
@@ -124,7 +131,7 @@ class BucketSource:
         self._bucket = Bucket(url)
         self.name = url
 
-    async def files(self) -> AsyncGenerator[SourceFile]:
+    async def files(self, _on_failure: OnFailure | None = None, /) -> AsyncGenerator[SourceFile]:
         """Yield the module files in the order of their names. Raises UserError if the listing fails."""
         try:
             async for page in self._bucket.pages():

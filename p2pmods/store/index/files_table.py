@@ -35,6 +35,10 @@ _ZIPS: Final = (
     """ AND instr(evidence, '"published"') = 0"""
 )
 _PUBLISHED: Final = "SELECT DISTINCT path FROM files WHERE source_kind = 'published' AND place = 0"
+_IMPORTED: Final = (
+    "SELECT version FROM files WHERE path = ? AND kind = 'zip' AND place = 0 AND sha256 != ''"
+    """ AND (instr(evidence, '"published"') OR source_kind = 'import' AND (source_id != ? OR NOT proven))"""
+)
 # Totals for the files that only the module cache has. A rejected file there has a fingerprint but no hash.
 _IN_MODULE_CACHE: Final = (
     "SELECT COALESCE(SUM(alone), 0), COALESCE(SUM(files), 0), COALESCE(SUM(bytes), 0) FROM ("
@@ -250,6 +254,10 @@ class FileRows:
     def published_paths(self) -> list[str]:
         """Return the module paths that have a version published on this node."""
         return [path for (path,) in self._read_separately(_PUBLISHED)]
+
+    def imported_versions(self, path: str, bucket_url: str) -> list[str]:
+        """See `Store.imported_versions`."""
+        return self._database.read_as(lambda row: str(row[0]), _IMPORTED, (path, bucket_url))
 
     def module_cache_usage(self) -> Usage:
         """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""

@@ -6,7 +6,7 @@ import json
 import math
 import os
 import re
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -193,8 +193,28 @@ class VersionControl:
 
     async def _go_list(self, path: str, query: str, *flags: str) -> dict[str, Any]:
         async with self._checkout(path) as (checkout, client_env):
-            result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
+            try:
+                result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
+            except UpstreamRefused as error:
+                error.is_skippable = error.is_skippable or await self._is_skipped_by_go(checkout, client_env)
+                raise
         return _parse_json(result.stdout)
+
+    async def _is_skipped_by_go(self, checkout: Checkout, client_env: ClientEnvironment | None) -> bool:
+        """Return whether `go` treats a repository that has refused Git as one that does not exist.
+
+        It does on hosts that hide private repositories behind a 404, such as GitHub. The only sign is that it then
+        lists the versions of a replaced module without an error (`replacementRepo.Versions` in modload).
+        """
+        if checkout.is_tainted:
+            return False
+        checkout.is_tainted = True  # No other run may find the go.mod file.
+        with suppress(UpstreamFailed, OSError):
+            (checkout.work_dir / "go.mod").write_text(f"module probe\ngo 1.16\nreplace {checkout.path} => ./none\n")
+            arguments = ["list", "-m", "-versions", "-retracted", checkout.path]
+            async with self._limiter if client_env is None else client_env.limiter:
+                return (await self._run_process(checkout, client_env, arguments, None)).status == 0
+        return False
 
     async def _run(
         self,

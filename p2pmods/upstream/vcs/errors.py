@@ -1,4 +1,13 @@
-"""Classify the error messages of the `go` command, and keep version control away from internal hosts."""
+"""Classify the error messages of the `go` command, and keep version control away from internal hosts.
+
+An error's class says what happened. Separately, `is_skippable` says whether `go` ignores it while it searches the
+prefixes of an import path for a module (`queryPrefixModules` in cmd/go/internal/modload). It ignores:
+
+- every failure to find the repository, including any response to `?go-get=1` and GOVCS (`lookupDirect` in modfetch),
+- every failure to resolve a given version or branch (`codeRepo.Stat`), and
+- a failed `git ls-remote` if the repository's URL responds with 404 or 410 (`gitRepo.loadRefs`). The message does not
+  show that; see `VersionControl._is_skipped_by_go`.
+"""
 
 from __future__ import annotations
 
@@ -123,6 +132,10 @@ _NEWER_GO: Final = re.compile(r"requires go >= ([0-9][0-9A-Za-z.]*)")
 
 _NO_GIT: Final = re.compile(r"executable file not found")
 
+_GO_GET_FAILURE: Final = re.compile(r'unrecognized import path "[^"]*": (?:reading \S+: (?P<status>[0-9]{3}) )?')
+_SKIPPABLE: Final = re.compile(r"unrecognized import path|GOVCS disallows|: invalid version: ")
+_NO_LOGIN: Final = re.compile(r"could not read (username|password)", re.IGNORECASE)
+
 # The error class for messages from `go`, Git, curl and SSH in the C locale. The first match wins.
 _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
     (kind, re.compile(words, re.IGNORECASE))
@@ -132,6 +145,8 @@ _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]]
         (UpstreamNotFound, r"404 not found|410 gone|returned error: 4(04|10)"),
         (UpstreamRefused, r"401 unauthorized|403 forbidden|returned error: 40[13]|GOVCS disallows"),
         (UpstreamRefused, r"transport '[^']*' not allowed|authentication failed|permission denied|host key verific"),
+        (UpstreamRefused, rf"access denied|{_NO_LOGIN.pattern}"),
+        (UpstreamUnavailable, r"returned error: 4[0-9]{2}"),
         (
             Unreachable,
             r"no such host|could not resolve|failure in name resolution|server misbehaving|no route to host",
@@ -139,12 +154,10 @@ _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]]
         (Unreachable, r"connection (refused|reset|timed out|closed)|failed to connect|couldn't connect|unreachable"),
         (Unreachable, r"i/o timeout|operation timed out|operation too slow|tls handshake|x509:|unable to access"),
         (Unreachable, r"unexpected eof|early eof|hung up unexpectedly|returned error: 5[0-9]{2}|50[0-9] [a-z]+"),
-        (UpstreamNotFound, r"could not read username|repository not found|not appear to be a git repository"),
-        (
-            UpstreamNotFound,
-            r"unknown revision|no matching versions|not found|couldn't find remote ref|invalid version",
-        ),
-        (UpstreamNotFound, r"no go-import meta tag|unrecognized import path|not a valid object"),
+        (UpstreamNotFound, r"repository\s+not found|not appear to be a git repository|could not be found"),
+        (UpstreamNotFound, r"unknown revision|no matching versions|couldn't find remote ref|not a valid object"),
+        (UpstreamUnavailable, r"exit status [0-9]|signal: |https fetch"),
+        (UpstreamNotFound, r"not found|invalid version|no go-import meta tag|unrecognized import path"),
     )
 )
 _PATHS_AND_URLS: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed before matching
@@ -175,7 +188,7 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     """Return the error for `text`, which is the `Error` field or the stderr of the `go` command.
 
     The temporary `directory` is removed from the message. If authentication may have failed, the error carries
-    `auth_advice`.
+    `auth_advice`, which is empty if the user's credentials were in use.
     """
     text = re.sub(rf" in {re.escape(directory)}[^\s:]*", "", text).replace(directory, "…")
     lines = [line.strip() for line in _GO_PREFIX.sub("", text).split("\n")]
@@ -186,6 +199,22 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     advice = auth_advice if _AUTH_FAILURE.search(text) else ""
     if advice:
         message = f"cannot access the repository: {printable(message, _MAX_CHARS_BEFORE_HINT)}"
+    kind = _error_class(text)
+    if advice and _NO_LOGIN.search(text):
+        kind = UpstreamNotFound  # Hosts ask an anonymous client to log in to any repository that does not exist.
+    # No other path on an unreachable host would work either, and `go` must not take an outage for a missing module.
+    is_skippable = kind is not Unreachable and _SKIPPABLE.search(text) is not None
+    return kind(SOURCE, message, advice=advice, is_skippable=is_skippable)
+
+
+def _error_class(text: str) -> type[UpstreamFailed]:
+    if go_get := _GO_GET_FAILURE.search(text):
+        # The host has responded, so it is not unreachable, whatever the body says.
+        if go_get["status"] in ("404", "410"):
+            return UpstreamNotFound
+        if go_get["status"] in ("401", "403", "451"):
+            return UpstreamRefused
+        if go_get["status"] or re.search(r"read: connection reset|unexpected EOF", text):
+            return UpstreamUnavailable
     plain = _PATHS_AND_URLS.sub(" ", text)
-    kinds = (kind for kind, pattern in _ERROR_PATTERNS if pattern.search(plain))
-    return next(kinds, UpstreamUnavailable)(SOURCE, message, advice=advice)
+    return next((kind for kind, pattern in _ERROR_PATTERNS if pattern.search(plain)), UpstreamUnavailable)
