@@ -285,7 +285,7 @@ async def test_symbolic_links_on_the_drive_are_not_followed(
     (outside / "greet" / "@v").mkdir(parents=True)
     (outside / "greet" / "@v" / "v1.0.0.mod").write_text("module example.com/greet\n")
     nothing = await other_machine.p2pmods("import", drive, "--offline")
-    assert nothing.err.startswith(f"p2pmods: no modules found in {drive}\nhint: ")
+    assert (nothing.status, "because it is a link" in nothing.err) == (1, True)
 
 
 async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
