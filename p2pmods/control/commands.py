@@ -16,12 +16,15 @@ import trio
 
 from p2pmods.buildcache.report import build_cache_status, who_compiled
 from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.private_lists import MAX_LIST_LENGTH
 from p2pmods.config.values import PUBLIC_SWARM
 from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
+from p2pmods.control.refusal_report import refusals_report
 from p2pmods.control.store_commands import StoreCommands, verify_files
 from p2pmods.control.store_reports import held_report, refused_report, why_report
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.membership.messages import MAX_REVOKED
 
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.dashboard import RefusedReport
     from p2pmods.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
     from p2pmods.reports.modules import RemovalReport, SearchReport, VerifyReport, WhyReport
+    from p2pmods.reports.refusals import RefusalsReport
     from p2pmods.reports.rotation import RotationReport
     from p2pmods.reports.status import StatusReport
 
@@ -147,6 +151,15 @@ async def _search(node: CommandTarget, request: CommandRequest) -> SearchReport:
 @command("GET", "refused")
 async def _refused(node: CommandTarget, _request: CommandRequest) -> RefusedReport:
     return await trio.to_thread.run_sync(refused_report, node.commands.store)
+
+
+@command("POST", "refusals")
+async def _refusals(node: CommandTarget, request: CommandRequest) -> RefusalsReport:
+    modules, patterns = await parse_modules(request.body), request.body.get("patterns", "")
+    if not isinstance(patterns, str) or len(patterns) > MAX_LIST_LENGTH:
+        raise BadRequest('invalid request: "patterns" must be a list of patterns as in GOPRIVATE')
+    report = partial(refusals_report, with_projects=request.body.get("projects") is True)
+    return await trio.to_thread.run_sync(report, node.commands.store, modules, Patterns(patterns))
 
 
 @command("GET", "alarms")

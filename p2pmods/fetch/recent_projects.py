@@ -68,7 +68,7 @@ class Projects:
         self._local_files = local_files
         self._clock = clock
         self._write_lock = threading.Lock()
-        self._projects = {project.directory: project for project in _read(self._file)}
+        self._projects = {project.directory: project for project in read_projects(data)}
         # Called in a worker thread with a project's module versions whenever they have changed.
         self.on_changed: Callable[[Iterable[ModuleVersion]], None] = lambda _modules: None
 
@@ -128,10 +128,10 @@ def _is_directory(name: str) -> bool:
         return False
 
 
-def _read(file: Path) -> list[KnownProject]:
+def read_projects(data: Path) -> list[KnownProject]:
     """Return the saved projects, or an empty list if the file is missing or damaged."""
     with suppress(OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError):
-        with open_for_reading(file) as opened:
+        with open_for_reading(data / FILE_NAME) as opened:
             saved = json.loads(opened.read(MAX_FILE_SIZE))
         return list(map(_parse_project, saved))
     return []

@@ -12,6 +12,7 @@ from p2pmods.reports.build_cache import BuildCacheReport, BuildCacheTraffic
 from p2pmods.reports.common import TrafficReport
 from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
 from p2pmods.reports.modules import RulesReport
+from p2pmods.reports.refusals import RefusedVersion
 from p2pmods.reports.sessions import CommandReport
 
 
@@ -205,4 +206,5 @@ class StatusReport(TypedDict):
     https: NotRequired[HttpsReport]  # only if `tls_cert` is set
     serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]
+    refused_in_use: NotRequired[list[RefusedVersion]]  # only in `status --json`: taken from Go's module cache
     bucket: NotRequired[BucketReport]  # only if a bucket is configured

@@ -133,3 +133,11 @@ def test_no_reason_turns_the_refusal_into_a_module_or_controls_the_terminal(reas
     assert entry.filename.startswith("\n\tp2pmods: ")
     assert entry.filename.replace("\n\t", "").isprintable()
     assert len(entry.filename) < 1000
+
+
+@pytest.mark.parametrize("patterns", [["a"], "a," * 100_000], ids=["not text", "too long"])
+async def test_the_question_about_refusals_rejects_invalid_patterns(world, patterns):
+    async with world.node() as node:
+        headers = {"Authorization": f"Bearer {node.secret}"}
+        body = {"modules": [], "patterns": patterns}
+        assert (await node.http.post("/-/api/v1/refusals", json=body, headers=headers)).status_code == 400

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from p2pmods.fetch.limits import PolicyLimits
+from p2pmods.fetch.upstream_block_check import PolicyCheck
 from p2pmods.testing import upstream_faults as faults
-from tests.fetch.test_upstream_block_check import MALWARE, OTHERS, download, let_a_day_pass, open_alarms
-from tests.world import WIDGET
+from tests.fetch.test_upstream_block_check import MALWARE, OTHERS, download, let_a_day_pass, open_alarms, two_nodes
+from tests.world import WIDGET, open_cluster
 
 pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=60))
 ACCESS_DENIED = faults.status(403, "AccessDenied")
@@ -67,3 +70,12 @@ async def test_a_blocked_version_that_exists_raises_an_alarm(world, evidence):
             assert (await node.file(WIDGET, "mod")).status_code == 200
         assert (await node.file(WIDGET, "zip")).status_code == 403
         assert [alarm.id for alarm in open_alarms(node)] == [f"blocked:{WIDGET}"]
+
+
+async def test_a_refusal_counts_once_a_peer_has_delivered_the_unknown_version(world, monkeypatch):
+    monkeypatch.setattr(PolicyCheck, "_exists", AsyncMock(return_value=False))
+    world.publish()
+    async with open_cluster(world) as cluster:
+        _, bob = await two_nodes(cluster)
+        world.upstream.fault(f"{WIDGET.path}/@v/v1.0.0.zip", ACCESS_DENIED)
+        assert "has blocked" in (await bob.file(WIDGET, "zip")).text

@@ -14,6 +14,7 @@ from p2pmods.cli.report.outage_note import reporting_outage
 from p2pmods.cli.report.session_progress import SessionProgressText
 from p2pmods.cli.report.session_summary import summary_lines
 from p2pmods.cli.run_child import execute, find_program
+from p2pmods.cli.run_refusals import RefusalGuard
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.cli.terminal.progress import live_text, waiting
@@ -64,9 +65,11 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
         is_go_only = is_go and go.name not in _COMMANDS_THAT_RUN_PROGRAMS
         interrupts: list[int] = []
         progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_go_only)
+        environ = {**os.environ, **changes, "GOPROXY": session.url}
+        guard = RefusalGuard(node, go, project, environ, is_go_only=is_go_only)
         with reporting_outage(session), live_text(progress_text, BottomRow, delay=PROGRESS_DELAY):
-            environ = {**os.environ, **changes, "GOPROXY": session.url}
-            status = execute(program, command, environ, on_signal=interrupts.append)
+            refusal = guard.check_before(program)
+            status = 1 if refusal else execute(program, command, environ | guard.variables, interrupts.append)
         was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
         lines = _end_session(
@@ -74,9 +77,10 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
         )
         if flags.get("peers"):
             _warn_of_unreachable_peers(node)
-        for line in lines:
+        warnings, has_bypassed = ([], False) if refusal else guard.check_after()
+        for line in refusal or [*lines, *warnings]:
             echo_err(line)
-    return status
+    return status or int(has_bypassed)
 
 
 def _end_session(

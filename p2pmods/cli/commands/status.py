@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.go.goprivate import private_route_warning
+from p2pmods.cli.go.refused_versions import refused_in_projects
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
 from p2pmods.cli.report.session_summary import missing_text, sources_text
@@ -87,7 +88,10 @@ def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
 def status_report_for(data: Path) -> StatusReport:
     """Return the report of `status --json`. Its `api` is None if no node is running."""
     with suppress(NoStore), connect_to_node(data) as node:
-        return node.get("status")
+        report = node.get("status")
+        if refused := refused_in_projects(node, os.environ):
+            report["refused_in_use"] = refused
+        return report
     from p2pmods.control.store_reports import status_report
     from p2pmods.store.store import StoreStatistics
 

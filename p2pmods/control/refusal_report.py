@@ -1,0 +1,48 @@
+"""Tells `run` and `status` which versions are refused, so that they can find those that `go` does not request."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from p2pmods.fetch.recent_projects import read_projects
+from p2pmods.gomod.module import FileKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.gomod.patterns import Patterns
+    from p2pmods.reports.refusals import RefusalsReport
+    from p2pmods.store.store import Store
+
+
+def refusals_report(
+    store: Store, modules: Iterable[ModuleVersion], patterns: Patterns, *, with_projects: bool
+) -> RefusalsReport:
+    """Return the response to `POST refusals`. Blocks."""
+    saved = store.all_marks()
+    projects = read_projects(store.data) if with_projects and (saved or store.rules) else []
+    return {
+        "refused": [
+            {"module": mark.module.path, "version": mark.module.version, "reason": str(mark), "advice": mark.advice}
+            for mark in filter(None, map(store.refusal, modules))
+        ],
+        "covers": bool(patterns)
+        and (_may_deny_under(store, patterns) or any(patterns.matches(mark.module.path) for mark in saved)),
+        "projects": [
+            project.directory
+            for project in projects
+            if any(key.kind is FileKind.ZIP and store.refusal(key) for key in project.needs)
+        ],
+    }
+
+
+def _may_deny_under(store: Store, patterns: Patterns) -> bool:
+    """Return whether the rules may deny a module that matches `patterns`. A wildcard counts as matching anything."""
+    others = [text.strip("/").lower().split("/") for text in str(patterns).split(",") if text]
+    denied = (pattern.lower().split("/") for rule in store.rules.deny for pattern in rule.patterns)
+    return bool(store.rules.allow) or any(
+        all(a == b or not set(a + b).isdisjoint("*?[\\") for a, b in zip(one, other, strict=False))
+        for one in denied
+        for other in others
+    )
