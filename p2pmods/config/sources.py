@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import codecs
 import difflib
+import errno
 import os
 import re
+import stat
 import tomllib
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import platformdirs
 
-from p2pmods.config.rules import parse_rules
+from p2pmods.config.broken_files import tolerate
 from p2pmods.config.secret_files import permissions_warning
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.policy.rules import parse_rules
 from p2pmods.suggested_commands import quoted
 from p2pmods.system.files import open_for_reading
 from p2pmods.util.redact import redact_invalid_url
@@ -41,6 +45,19 @@ class RawValue:
 
     raw: object
     origin: str
+
+
+class InvalidSetting(UsageError):
+    """The value of the setting `key` is invalid."""
+
+    def __init__(self, key: str, message: str) -> None:
+        super().__init__(message)
+        self.key = key
+
+
+def is_override(origin: str) -> bool:
+    """Return whether a value with this origin takes precedence over config.toml."""
+    return origin.startswith(("flag ", f"environment {PREFIX}", "service.json"))
 
 
 def default_data() -> Path:
@@ -111,31 +128,52 @@ def from_environment(environ: Mapping[str, str]) -> tuple[dict[str, RawValue], l
 
 
 def read_config_file(path: Path) -> dict[str, RawValue] | None:
-    """Return the settings in the config.toml at `path`, or None if it is missing. Raises UsageError if invalid."""
+    """Return the settings in the config.toml at `path`, or None if it is missing.
+
+    Raises UserError if it is invalid. For a command that tolerates that, it returns the settings that are intact.
+    """
+    data = b""
     try:
+        if not stat.S_ISREG(path.stat().st_mode) and not path.is_char_device():  # Opening a pipe would block.
+            raise OSError(errno.EINVAL, "not a regular file")
         with open_for_reading(path) as file:
             data = file.read(MAX_CONFIG_FILE_SIZE + 1)
+        table = _parse_toml(path, data)
     except (FileNotFoundError, NotADirectoryError):
         return None
-    except OSError as error:
-        raise UserError(f"cannot read {path}: {error.strerror}") from error
+    except (OSError, UsageError) as error:
+        tolerate(path, UserError(f"cannot read {path}: {error.strerror}") if isinstance(error, OSError) else error)
+        table = _intact_lines(data)
+    for key in table:
+        if key not in BY_KEY:
+            problem = f"{path}: unknown setting {printable(key)}{did_you_mean(key, list(BY_KEY))}"
+            tolerate(path, UsageError(problem, hint="correct or remove it"))
+    return {key: RawValue(raw, str(path)) for key, raw in table.items() if key in BY_KEY}
+
+
+def _intact_lines(data: bytes) -> dict[str, object]:
+    """Return the settings above the first rule that are valid TOML by themselves, such as `data`."""
+    table: dict[str, object] = {}
+    for line in data.decode("utf-16" if data.startswith(_UTF16) else "utf-8-sig", "replace").splitlines():
+        if line.lstrip().startswith("["):
+            break
+        with suppress(ValueError, RecursionError):
+            table |= tomllib.loads(line)
+    return table
+
+
+def _parse_toml(path: Path, data: bytes) -> dict[str, object]:
+    """Parse the content of a config.toml. Raises UsageError."""
     if len(data) > MAX_CONFIG_FILE_SIZE:
         raise UsageError(f"cannot read {path}: larger than {MAX_CONFIG_FILE_SIZE} bytes")
     try:
-        table = tomllib.loads(data.decode("utf-8-sig"))  # Some editors add a byte order mark.
+        return tomllib.loads(data.decode("utf-8-sig"))  # Some editors add a byte order mark.
     except UnicodeDecodeError as error:
         kind = "UTF-16 (the default of Windows PowerShell)" if data.startswith(_UTF16) else "not valid UTF-8"
         raise UsageError(f"cannot read {path}: the file is {kind}\nhint: save it as UTF-8") from error
     # This covers invalid TOML, deep nesting, and numbers with thousands of digits.
     except (ValueError, RecursionError) as error:
         raise UsageError(f"cannot parse {path}: {printable(str(error))}{_syntax_hint(data, error)}") from error
-    for key in table:
-        if key not in BY_KEY:
-            raise UsageError(
-                f"{path}: unknown setting {printable(key)}{did_you_mean(key, list(BY_KEY))}"
-                "\nhint: correct or remove it"
-            )
-    return {key: RawValue(raw, str(path)) for key, raw in table.items()}
 
 
 def _syntax_hint(data: bytes, error: Exception) -> str:
@@ -160,14 +198,13 @@ def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[di
     user_config = None
     if "data" not in overrides:
         user_config = read_user_config()
-        overrides["data"] = (user_config or {}).get("data", RawValue(str(default_data()), "default"))
+        overrides["data"] = _configured_data(user_config)
     data = data_path(overrides["data"])
     data_config = read_config_file(data / "config.toml")
     if data_config is not None and "data" in data_config:
-        raise UsageError(
-            f"{data / 'config.toml'}: data cannot be set in the data directory's own config.toml\n"
-            "hint: remove that line, and use --data or P2PMODS_DATA instead"
-        )
+        file = data / "config.toml"
+        problem = f"{file}: data cannot be set in the data directory's own config.toml"
+        tolerate(file, UsageError(problem, hint="remove that line, and use --data or P2PMODS_DATA instead"))
     if data_config is None and user_config is None:
         user_config = read_user_config()
     file_values = data_config if data_config is not None else user_config or {}
@@ -193,8 +230,29 @@ def find_data_directory(flags: Mapping[str, object], environ: Mapping[str, str])
     only_data = {name: text for name, text in environ.items() if name == BY_KEY["data"].variable}
     overrides, _ = from_environment(only_data)
     overrides.update(from_flags(flags))
-    given = overrides.get("data") or (read_user_config() or {}).get("data")
-    return default_data() if given is None else data_path(given)
+    return data_path(overrides.get("data") or _configured_data(read_user_config()))
+
+
+def _configured_data(user_config: Mapping[str, RawValue] | None) -> RawValue:
+    """Return the `data` setting of the user's config.toml, or the default."""
+    if (given := (user_config or {}).get("data")) and is_usable(BY_KEY["data"], given):
+        return given
+    return RawValue(str(default_data()), "default")
+
+
+def is_usable(setting: Setting, given: RawValue) -> bool:
+    """Return whether the value is valid. Raises UsageError if not, unless it is from a file that may be broken."""
+    try:
+        parse_raw_value(setting, given)
+    except UsageError as error:
+        tolerate_value(given.origin, error)
+        return False
+    return True
+
+
+def tolerate_value(origin: str, error: UserError) -> None:
+    """Call `tolerate` for the error in a value with this origin."""
+    tolerate(Path(origin) if origin.endswith("config.toml") else None, error)
 
 
 def node_selector(data: Path, environ: Mapping[str, str]) -> tuple[str, str]:
@@ -241,9 +299,10 @@ def parse_raw_value(setting: Setting, given: RawValue) -> object:
         # An error in a list of rules names the rule itself.
         shown = "" if setting.secret or setting.parse is parse_rules else f" {printable(text)!r}"
         reason, _, advice = str(error).partition("\nhint: ")
-        raise UsageError(
+        raise InvalidSetting(
+            setting.key,
             f"invalid value{shown} for {setting.key} ({given.origin}): {printable(reason)}\n"
-            f"hint: {printable(advice, MAX_PATH_LENGTH) or f'use {setting.allowed}'}"
+            f"hint: {printable(advice, MAX_PATH_LENGTH) or f'use {setting.allowed}'}",
         ) from error
 
 

@@ -157,10 +157,15 @@ def _characters(element: str) -> list[_CharClass | None]:
 
 def _can_match_element(element: list[_CharClass | None], allowed: str) -> bool:
     """Return whether `element` can match a path element: non-empty, of `allowed` characters, no dot at either end."""
-    if not all(char is None or any(map(char.matches, allowed)) for char in element):
+    if not all(_can_match_character(char, allowed) for char in element):
         return False
     inner = allowed.replace(".", "")
-    return bool(element) and all(char is None or any(map(char.matches, inner)) for char in (element[0], element[-1]))
+    return bool(element) and all(_can_match_character(char, inner) for char in (element[0], element[-1]))
+
+
+@lru_cache(maxsize=1 << 10)
+def _can_match_character(char: _CharClass | None, allowed: str) -> bool:
+    return char is None or any(map(char.matches, allowed))
 
 
 def _compile(glob: str) -> tuple[_Part, ...]:
@@ -187,7 +192,12 @@ def _one_character(glob: str, at: int) -> tuple[_CharClass, int]:
         at += 1
         if at == len(glob):
             raise MalformedData("pattern", "trailing backslash")
-    return _CharClass(False, ((glob[at], glob[at]),)), at + 1
+    return _literal(glob[at]), at + 1
+
+
+@lru_cache(maxsize=1 << 8)
+def _literal(character: str) -> _CharClass:
+    return _CharClass(False, ((character, character),))
 
 
 def _character_class(glob: str, at: int) -> tuple[_CharClass, int]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, TypeAlias
 
 from p2pmods.gomod import semver
@@ -39,8 +40,13 @@ class VersionRange:
     intervals: tuple[tuple[_Position, _Position], ...] = ((_START, _END),)
 
     def __contains__(self, version: str) -> bool:
-        position = semver.sort_key(_comparable(version)), _AT
+        position = _position(version)
         return any(low < position < high for low, high in self.intervals)
+
+
+@lru_cache(maxsize=1 << 8)  # A version is compared with each rule for its module.
+def _position(version: str) -> _Position:
+    return semver.sort_key(_comparable(version)), _AT
 
 
 def parse_range(text: str) -> VersionRange:

@@ -10,7 +10,6 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from p2pmods.config.rules import Rules, parse_rules
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.spool import Spool
@@ -20,6 +19,7 @@ from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
+from p2pmods.policy.rules import Rules, parse_rules
 from p2pmods.protocol.directory.messages import ActiveDownload, Holder
 from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id

@@ -1,0 +1,83 @@
+"""Keeps a running node's `deny` and `allow` rules in step with config.toml."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
+
+import structlog
+
+from p2pmods.config.settings import BY_KEY
+from p2pmods.config.sources import RawValue, is_override, parse_raw_value, read_config_file, user_config_file
+from p2pmods.errors import UserError
+from p2pmods.policy.rules import Rules
+from p2pmods.system.file_watch import Reloading
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from p2pmods.config.settings import Config
+    from p2pmods.policy.rules import Rule
+    from p2pmods.reports.modules import RulesReport
+
+_KEYS: Final = ("deny", "allow")
+
+log = structlog.get_logger()
+
+
+class LiveRules:
+    """The rules that are in effect. Thread-safe.
+
+    A list that an environment variable sets stays as it is. If the file becomes invalid, the previous rules stay in
+    effect until it is corrected.
+    """
+
+    def __init__(self, config: Config) -> None:
+        self._fixed: dict[str, tuple[Rule, ...]] = {
+            key: getattr(config, key) for key in _KEYS if is_override(config.origins[key])
+        }
+        self._files = [config.data / "config.toml"]  # in order of precedence, as in `sources.collect`
+        with suppress(UserError):  # There is no home directory.
+            self._files.append(user_config_file())
+        self._rules = Rules(config.deny, config.allow)
+        self._file = Reloading(
+            self._files,
+            self._load,
+            fallback=dict[str, RawValue](),
+            on_problem=lambda problem: log.warning(
+                "failed to reload the rules; keeping the previous ones", error=problem.split("\n")[0]
+            ),
+        )
+
+    def current(self) -> Rules:
+        """Return the rules, after reloading them if the file has changed. The same rules are the same object."""
+        self._file.refresh()
+        return self._rules
+
+    def report(self) -> RulesReport:
+        """Return `rules` of `status --json`."""
+        rules, problem = self.current(), self._file.problem
+        problem = (
+            problem and f"failed to reload config.toml, so the previous settings and rules stay in effect: {problem}"
+        )
+        return {"deny": len(rules.deny), "allow": len(rules.allow), "problem": problem}
+
+    def file_settings(self) -> Mapping[str, RawValue]:
+        """Return the other settings in the file, as of its last valid version."""
+        self._file.refresh()
+        return self._file.value
+
+    def _load(self) -> dict[str, RawValue]:
+        """Apply the file's rules, and return its other settings. Raises UserError."""
+        given = next((values for file in self._files if (values := read_config_file(file)) is not None), {})
+        raw = {key: given.pop(key, RawValue((), "default")) for key in _KEYS}
+        deny, allow = (
+            self._fixed[key]
+            if key in self._fixed
+            else cast("tuple[Rule, ...]", parse_raw_value(BY_KEY[key], raw[key]))
+            for key in _KEYS
+        )
+        if (deny, allow) != (self._rules.deny, self._rules.allow):
+            self._rules = Rules(deny, allow)
+            log.info("reloaded the rules", deny=len(deny), allow=len(allow))
+        return given
