@@ -3,21 +3,32 @@
 from __future__ import annotations
 
 import os
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.config.broken_files import tolerate, unreported_problems
 from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
+from p2pmods.config.setup_record import FILE_NAME as SETUP_FILE
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.sources import RawValue, collect, data_path, default_data, parse_raw_value
+from p2pmods.config.sources import (
+    InvalidSetting,
+    RawValue,
+    collect,
+    data_path,
+    default_data,
+    is_usable,
+    parse_raw_value,
+    tolerate_value,
+)
 from p2pmods.config.tokens import tokens_path
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
-from p2pmods.errors import UsageError, UserError
-from p2pmods.gocmd.settings import GoSettings
+from p2pmods.errors import UserError
+from p2pmods.gocmd.settings import GoSettings, env_file
 from p2pmods.gomod.goproxy import ProxyStep
 from p2pmods.gomod.gosumdb import SumdbSetting, format_gosumdb
 from p2pmods.gomod.patterns import Patterns
@@ -44,10 +55,21 @@ def load_config(
     `go` returns the output of `go env` for GO_KEYS, or None if there is no `go` command. It is called at most once,
     and only if one of those values is needed. If it raises UserError, Go's env files are read instead.
 
-    Raises UsageError for an invalid value.
+    Raises UsageError for an invalid value. For a command that tolerates a broken file, its default applies instead.
     """
     given, notices = collect(flags, environ)
-    return _Loader(given, environ, go, notices).config()
+    go = cache(go)
+    while True:
+        try:
+            return _Loader(given, environ, go, list(notices)).config()
+        except InvalidSetting as error:
+            if error.key in given:
+                tolerate_value(given.pop(error.key).origin, error)
+            elif error.key in ("upstream", "sumdb"):  # The value is from Go's settings.
+                tolerate(env_file(environ), error)
+                given[error.key] = RawValue("off", "default")
+            else:
+                raise
 
 
 def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[PrivateLists, ...]:
@@ -71,7 +93,8 @@ def load_offline(flags: Mapping[str, object], environ: Mapping[str, str]) -> boo
 def load_tokens_path(flags: Mapping[str, object], environ: Mapping[str, str]) -> Path:
     """Return the tokens file. The other settings are not checked, since they may be invalid until it exists."""
     given, _ = collect(flags, environ)
-    configured = parse_raw_value(BY_KEY["tokens_file"], given["tokens_file"]) if "tokens_file" in given else None
+    setting, raw = BY_KEY["tokens_file"], given.get("tokens_file")
+    configured = parse_raw_value(setting, raw) if raw and is_usable(setting, raw) else None
     return tokens_path(data_path(given["data"]), configured if isinstance(configured, Path) else None)
 
 
@@ -122,7 +145,11 @@ class _Loader:
             self.values["disk_limit"] = AUTO_SEED_LIMIT
         self._check_units()
         self._check_signers()
-        record = read_setup_record(self.values["data"])
+        try:
+            record = read_setup_record(self.values["data"])
+        except UserError as error:
+            tolerate(self.values["data"] / SETUP_FILE, error)
+            record = None
         self._load_upstream(record)
         self._load_sumdb()
         self._load_patterns()
@@ -131,7 +158,7 @@ class _Loader:
             **self.values,
             origins=MappingProxyType(self.origins),
             texts=MappingProxyType(self.texts),
-            notices=tuple(self.notices),
+            notices=(*unreported_problems(), *self.notices),
         )
         _check_listen(config)
         return config
@@ -169,9 +196,10 @@ class _Loader:
     def _check_signers(self) -> None:
         signer_count, need = len(self.values["signers"]), self.values["need"]
         if need > max(signer_count, 1):
-            raise UsageError(
+            raise InvalidSetting(
+                "need",
                 f"invalid value {need} for need ({self.origins['need']}): signers lists {signer_count or 'no'} "
-                f"node{'s' * (signer_count != 1)}\nhint: list at least {need} node IDs in signers, or lower need"
+                f"node{'s' * (signer_count != 1)}\nhint: list at least {need} node IDs in signers, or lower need",
             )
 
     def _load_upstream(self, record: SetupRecord | None) -> None:
@@ -254,10 +282,11 @@ class _Loader:
 
 def _check_listen(config: Config) -> None:
     if not config.listen.is_loopback and not may_serve_remote(config):
-        raise UsageError(
+        raise InvalidSetting(
+            "listen",
             f"invalid value {str(config.listen)!r} for listen ({config.origins['listen']}): not a loopback address\n"
             "hint: to serve other machines, set allow_remote = true in config.toml, and either run "
-            f"`{suggest('token create NAME')}` or set api_token or allow_anonymous"
+            f"`{suggest('token create NAME')}` or set api_token or allow_anonymous",
         )
 
 

@@ -78,10 +78,13 @@ def data_directory(data: Path | None) -> Path:
 def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
     """Return the data directory for the settings in `flags`, and make later hints refer to its node.
 
-    This also runs the version check if one is pending (see `version_check_pending`).
+    Every command starts here, so this also decides whether it tolerates broken files, and runs the version check if
+    one is pending (see `version_check_pending`).
     """
+    from p2pmods.cli.broken_files import tolerate_broken_files
     from p2pmods.config.sources import find_data_directory
 
+    tolerate_broken_files()
     data = find_data_directory({"data": flags.get("data")}, os.environ)
     point_hints_at(data)
     if version_check_pending.get():

@@ -1,0 +1,30 @@
+"""Decides which commands go on despite a broken file. See `config/broken_files.py`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from p2pmods.cli.terminal.output import warn
+from p2pmods.config.broken_files import Tolerance, tolerance
+
+# The commands that inspect, repair, stop or secure a node. A group stands for all of its commands. None of them
+# starts a node, downloads a module or shares more than before, so a default in place of a setting does no harm.
+TOLERANT_COMMANDS: Final = frozenset(
+    {
+        *("status", "doctor", "config", "logs", "open", "peers", "offered", "why", "alarms", "version"),
+        *("stop", "pause", "rm", "verify", "uninstall", "setup --undo"),
+        *("service status", "service remove", "build-cache status", "build-cache off"),
+        *("token list", "token revoke", "swarm list", "swarm leave", "swarm rotate"),
+    }
+)
+
+
+def tolerate_broken_files() -> None:
+    """Let the running command go on despite broken files from now on, if it is one of TOLERANT_COMMANDS."""
+    if (context := click.get_current_context(silent=True)) is None or tolerance.get() is not None:
+        return
+    words = [*context.command_path.split()[1:], *["--undo"] * bool(context.params.get("undo"))]
+    if TOLERANT_COMMANDS & {" ".join(words[:1]), " ".join(words)}:
+        tolerance.set(Tolerance(None if words == ["doctor"] else warn))  # `doctor` reports them as a failed check.
