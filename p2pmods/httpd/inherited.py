@@ -40,7 +40,7 @@ def systemd_listeners() -> list[socket.socket]:
         return []
     if count not in map(str, range(MAX_SOCKETS + 1)):
         raise UserError(f"cannot use socket activation: LISTEN_FDS is not a number from 0 to {MAX_SOCKETS}")
-    return _listeners(range(FIRST_DESCRIPTOR, FIRST_DESCRIPTOR + int(count)))
+    return listeners_from(range(FIRST_DESCRIPTOR, FIRST_DESCRIPTOR + int(count)))
 
 
 def launchd_listeners() -> list[socket.socket]:
@@ -52,12 +52,13 @@ def launchd_listeners() -> list[socket.socket]:
     if system.launch_activate_socket(LAUNCHD_SOCKET_NAME.encode(), ctypes.byref(descriptors), ctypes.byref(count)):
         return []  # ENOENT if the agent has no such socket, and ESRCH if launchd did not start this process.
     try:
-        return _listeners(descriptors[: count.value])
+        return listeners_from(descriptors[: count.value])
     finally:
         system.free(descriptors)
 
 
-def _listeners(descriptors: Sequence[int]) -> list[socket.socket]:
+def listeners_from(descriptors: Sequence[int]) -> list[socket.socket]:
+    """Take over inherited descriptors. Raises UserError if one is not a listening TCP socket."""
     listeners = []
     with ExitStack() as on_error:
         for descriptor in descriptors:

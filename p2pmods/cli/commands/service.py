@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -21,6 +22,7 @@ from p2pmods.cli.client.version_check import describe_mismatch, other_running_ve
 from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
 from p2pmods.cli.service.activation import activate, held_address
 from p2pmods.cli.service.lifecycle import (
+    cancel_restart,
     check_not_leased,
     install_service,
     installed_settings,
@@ -34,7 +36,8 @@ from p2pmods.cli.service.lifecycle import (
     wait_for_node,
     with_socket,
 )
-from p2pmods.cli.service.managers import Systemd, manager_of, service_manager, start_without_window
+from p2pmods.cli.service.managers import Launchd, Systemd, manager_of, node_command, service_manager
+from p2pmods.cli.service.restarter import Restarter
 from p2pmods.cli.service.settings import (
     ServiceSettings,
     read_settings,
@@ -43,6 +46,7 @@ from p2pmods.cli.service.settings import (
     settings_file,
     settings_for,
     settings_to_save,
+    start_record,
     write_settings,
 )
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
@@ -56,20 +60,18 @@ from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
-    from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
     from p2pmods.reports.cli_json_output import ServiceReport
 
-RESTART_DELAY: Final = 10.0  # Seconds before a failed node is restarted, as with systemd and launchd.
 _WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."
 
 
 def install(flags: Mapping[str, object]) -> None:
     """Install the service with these flags and this environment's settings, and start it.
 
-    It has socket activation only if the service that it replaces had it.
+    With systemd, it has socket activation only if the service that it replaces had it.
     """
     data, before = data_directory_from_flags(flags), saved_settings()
     settings = settings_to_save(flags, os.environ, data)
@@ -80,7 +82,7 @@ def install(flags: Mapping[str, object]) -> None:
     manager.check()
     check_not_leased(data)
     ensure_free_port(flags)  # The node would do this too, but its message would only reach the log.
-    if before is not None and before.socket is not None:
+    if isinstance(manager, Launchd) or (before is not None and before.socket is not None):
         settings = with_socket(settings, load_service_settings(settings))
     with _rollback_on_failure(manager):
         location = install_service(settings)
@@ -146,6 +148,7 @@ def start() -> None:
     point_hints_at(settings.data)
     node = wait_and_find_node(settings.data) or activate(settings.data)
     if node is None:
+        start_record().clear()
         manager_of(settings).restart()
         wait_for_node(settings)
     elif is_leased(settings.data) and not is_on_configured_port(node, load_service_settings(settings)):
@@ -192,10 +195,11 @@ def status(*, as_json: bool) -> int:
 
 
 def run() -> int:
-    """Run the service's node and restart it after each failure. This is what the scheduled task runs on Windows."""
-    while start_without_window():
-        time.sleep(RESTART_DELAY)
-    return 0
+    """Run the service's node and restart it after each failure, for the Windows task of an earlier release.
+
+    With arguments, the command does not get here (see `__main__.py`).
+    """
+    return Restarter(start_record().path, node_command(Path(sys.executable))).run()
 
 
 def stop(data: Path | None) -> None:
@@ -203,12 +207,14 @@ def stop(data: Path | None) -> None:
     directory = data_directory(data)
     node = wait_and_find_node(directory)
     if node is None:
-        echo("p2pmods is not running.")
-        if held_address(directory) is not None:
+        is_canceled = cancel_restart(directory, None)
+        echo("Stopped the service, whose node had failed." if is_canceled else "p2pmods is not running.")
+        if is_canceled or held_address(directory) is not None:
             _explain_next_start(directory)
         return
     unit, is_used = find_systemd_unit(node.pid), is_leased(directory)
     stop_node(node, directory)
+    cancel_restart(directory, node)
     echo(f"Stopped the node (data directory {directory}).")
     if is_used:
         echo(_WAS_IN_USE)

@@ -67,12 +67,12 @@ def up(
     with_parent: bool,
     is_service: bool = False,
     inherited: Sequence[socket.socket] = (),
-    on_ready: Callable[[], object] = lambda: None,
+    on_ready: Callable[[Address], object] = lambda _listen: None,
 ) -> int:
     """Run a node until SIGTERM or Ctrl-C, and return 0.
 
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
-    `inherited` are the sockets from socket activation, and `on_ready` is called once the node serves them.
+    `inherited` are the sockets from socket activation. Once the node serves, `on_ready` gets its `listen` address.
     """
     config = _settings_for_sockets(flags, inherited) if inherited else _settings_with_free_port(flags)
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
@@ -136,7 +136,7 @@ GC_THRESHOLD: Final = 10_000
 async def _main(
     config: Config,
     inherited: Sequence[socket.socket],
-    on_ready: Callable[[], object],
+    on_ready: Callable[[Address], object],
     *,
     with_parent: bool,
     is_service: bool,
@@ -149,7 +149,7 @@ async def _main(
 
     async with cancel_on_signal(abort_requests), trio.open_nursery() as nursery:
         node = cast("Node", await nursery.start(partial(run_node, config, inherited=inherited)))
-        on_ready()
+        on_ready(config.listen)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:

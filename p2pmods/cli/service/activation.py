@@ -6,13 +6,15 @@ Connecting to that port starts the node, so a command that only looks must ask `
 from __future__ import annotations
 
 import ipaddress
+import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.service.log_file import start_failure
-from p2pmods.cli.service.settings import settings_for
+from p2pmods.cli.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, POLL_INTERVAL
+from p2pmods.cli.service.settings import find_restarter, settings_for, start_record
 from p2pmods.config.values import Address
 from p2pmods.suggested_commands import suggest
 
@@ -47,11 +49,12 @@ def held_address(data: Path) -> Address | None:
 def activate(data: Path) -> RunningNode | None:
     """Start the service's node on `data` with a request, as `go` would, and return it.
 
-    Return None if no service manager listens for that node. Raises UserError if the node fails to start.
+    Return None if no service manager listens for that node and no restarter is starting it. Raises UserError if the
+    node fails to start.
     """
     held = held_address(data)
     if held is None:
-        return None
+        return None if settings_for(data) is None else _wait_for_restart(data)
     url = f"http://{Address(_LOOPBACK_FOR_WILDCARD.get(held.host, held.host), held.port)}"
     try:
         status, body = http_request(url, "GET", "/-/healthz", {}, None, LIMITS.start_timeout)
@@ -61,6 +64,17 @@ def activate(data: Path) -> RunningNode | None:
     if node is None and status == HTTPStatus.SERVICE_UNAVAILABLE and START_FAILED_MESSAGE.encode() in body:
         raise start_failure(data)
     return node
+
+
+def _wait_for_restart(data: Path) -> RunningNode | None:
+    deadline = time.monotonic() + HOLD_TIMEOUT
+    while time.monotonic() < deadline and (record := start_record()).started:
+        if record.crashes > MAX_IMMEDIATE_RESTARTS or find_restarter() is None:
+            break
+        if (node := find_node(data)) is not None:
+            return node
+        time.sleep(POLL_INTERVAL)
+    return None
 
 
 def start_hint(data: Path) -> str:

@@ -23,20 +23,24 @@ from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.rollback import uninterrupted
 from p2pmods.cli.service.activation import activate, can_be_held, held_address
 from p2pmods.cli.service.log_file import start_failure
-from p2pmods.cli.service.managers import Background, manager_of, service_manager
+from p2pmods.cli.service.managers import Background, Launchd, manager_of, service_manager
 from p2pmods.cli.service.settings import (
     ServiceSettings,
+    find_restarter,
     remove_settings,
     saved_settings,
     settings_file,
     settings_for,
     settings_to_save,
+    start_record,
     write_settings,
 )
 from p2pmods.cli.terminal.output import echo_err, warn
-from p2pmods.errors import UserError
+from p2pmods.config.setup_record import strict_token
+from p2pmods.errors import UserError, problem_of
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:
@@ -59,6 +63,13 @@ class ServicePlan:
     settings: ServiceSettings
     config: Config
     lines: list[str]
+    strict: bool | None = None
+
+    def with_strict(self, strict: bool) -> ServicePlan:
+        """Return the plan for a `go` that will or will not be in strict mode."""
+        if with_socket(self.settings, self.config, strict=strict) == self.settings:
+            return replace(self, strict=strict)
+        return plan_service(self.settings.flags, strict=strict)
 
     @property
     def is_needed(self) -> bool:
@@ -85,20 +96,23 @@ class StartedService:
     undo: Callable[[], None]
 
 
-def plan_service(flags: Mapping[str, object]) -> ServicePlan:
+def plan_service(flags: Mapping[str, object], *, strict: bool | None = None) -> ServicePlan:
     """Decide how to keep a node running with `flags`, without changing anything. Raises UserError.
 
     Settings that an earlier service on the same data directory saved are kept unless they are given again.
+    `strict` says whether `go` will be in strict mode, by default as it is now.
     """
     data, before = data_directory_from_flags(flags), saved_settings()
     permanent_executable(sys.executable, install_directory())
     settings = settings_to_save(flags, os.environ, data, earlier=settings_for(data))
     config = load_service_settings(settings)
-    settings = with_socket(replace(settings, is_background=not service_manager().is_available()), config)
+    settings = with_socket(
+        replace(settings, is_background=not service_manager().is_available()), config, strict=strict
+    )
     node = find_node(data)
     is_installed_already = settings == before and manager_of(before).installed() is not None
     if is_installed_already and node is not None and _is_current(node, settings, config):
-        return ServicePlan(settings, config, [])
+        return ServicePlan(settings, config, [], strict)
     check_not_leased(data)
     action = "Start the node in the background" if settings.is_background else "Run the node as a service at login"
     lines = ["Start the node" if is_installed_already else action]
@@ -106,7 +120,7 @@ def plan_service(flags: Mapping[str, object]) -> ServicePlan:
         lines = ["Restart the running node" if is_installed_already else f"{action}, replacing the running node"]
     if before is not None and before.data != data:
         lines.append(f"Replace the service that uses the data directory {before.data}")
-    return ServicePlan(settings, config, lines)
+    return ServicePlan(settings, config, lines, strict)
 
 
 def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:
@@ -115,6 +129,7 @@ def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) ->
         is_on_configured_port(node, config)
         and other_running_version(settings.data) is None
         and held_address(settings.data) == settings.socket
+        and not manager_of(settings).is_outdated()
     )
 
 
@@ -130,7 +145,7 @@ def start_service(plan: ServicePlan) -> StartedService:
     if not plan.is_needed and (node := find_node(data)) is not None:
         return StartedService(node, "The node is already running.", hints, undo=lambda: None)
     ensure_free_port(settings.all_flags)  # The node would do this too, but its message would only reach the log.
-    settings = with_socket(settings, load_service_settings(settings))
+    settings = with_socket(settings, load_service_settings(settings), strict=plan.strict)
     before = installed_settings()
     undo = partial(_restore, before, was_running=before is not None and find_node(before.data) is not None)
     try:
@@ -151,10 +166,30 @@ def start_service(plan: ServicePlan) -> StartedService:
     return StartedService(node, f"{summary}.", hints, undo)
 
 
-def with_socket(settings: ServiceSettings, config: Config) -> ServiceSettings:
-    """Return `settings` with socket activation on the `listen` address, or without it if that is impossible."""
-    is_possible = manager_of(settings).can_hold_socket and can_be_held(config.listen)
+def with_socket(settings: ServiceSettings, config: Config, *, strict: bool | None = None) -> ServiceSettings:
+    """Return `settings` with socket activation on the `listen` address, or without it if that is impossible.
+
+    launchd keeps a port open even if the program can no longer start, and `go` would then wait instead of falling
+    back. It therefore gets the port only in `strict` mode, which has no fallback. None means the current mode.
+    """
+    manager = manager_of(settings)
+    is_possible = manager.can_hold_socket and can_be_held(config.listen)
+    if isinstance(manager, Launchd):
+        is_possible &= strict_token(settings.data) is not None if strict is None else strict
     return replace(settings, socket=config.listen if is_possible else None)
+
+
+def follow_strict_mode(data: Path) -> None:
+    """Add or remove the launchd agent's socket after strict mode was turned on or off. A failure prints a warning."""
+    settings = settings_for(data)
+    try:
+        if settings is None or not isinstance(manager := manager_of(settings), Launchd) or not manager.installed():
+            return
+        if (wanted := with_socket(settings, load_service_settings(settings))) != settings:
+            install_service(wanted)
+            wait_for_node(wanted)
+    except (UserError, OSError) as error:
+        warn(f"cannot update the service: {problem_of(error).text}\nhint: run `{suggest('restart')}`")
 
 
 def installed_settings() -> ServiceSettings | None:
@@ -172,6 +207,7 @@ def install_service(settings: ServiceSettings) -> str:
         stop_running_node(before.data)
     write_settings(settings)
     stop_running_node(settings.data)
+    start_record().clear()
     return manager_of(settings).install(program, settings.socket)
 
 
@@ -195,12 +231,15 @@ def restart_service(settings: ServiceSettings) -> RunningNode:
     """Restart the service's node, or start it if it is stopped, and wait until it responds. Raises UserError."""
     load_service_settings(settings)  # An invalid setting must not stop a working node.
     ensure_free_port(settings.all_flags)
-    moved = settings if settings.socket is None else with_socket(settings, load_service_settings(settings))
-    if moved != settings:
+    manager, moved = manager_of(settings), settings
+    if settings.socket is not None or isinstance(manager, Launchd):
+        moved = with_socket(settings, load_service_settings(settings))
+    if moved != settings or manager.is_outdated():
         install_service(moved)
     else:  # The manager keeps the port open meanwhile.
         stop_running_node(settings.data)
-        manager_of(settings).restart()
+        start_record().clear()  # A start that the user asks for is not delayed.
+        manager.restart()
     return wait_for_node(moved)
 
 
@@ -209,7 +248,7 @@ def wait_for_node(settings: ServiceSettings) -> RunningNode:
     data, started = settings.data, time.monotonic()
     while (node := find_node(data) or activate(data)) is None:
         waited = time.monotonic() - started
-        seems_gone = Background.has_exited() if settings.is_background else waited > START_TIMEOUT
+        seems_gone = Background.has_failed() if settings.is_background else waited > START_TIMEOUT
         if (seems_gone and not is_locked(data)) or waited > LIMITS.start_timeout:
             raise start_failure(data)
         time.sleep(POLL_INTERVAL)
@@ -256,6 +295,20 @@ def remove_service() -> ServiceSettings | None:
     manager.remove()
     remove_settings()
     return settings
+
+
+def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:
+    """Keep the service from restarting a crashed node on `data`, and return whether it might have.
+
+    `stopped` is the node that was just asked to stop, if one was running.
+    """
+    settings, record = settings_for(data), start_record()
+    if settings is None or not record.started or (stopped is not None and stopped.pid == record.pid):
+        return False
+    is_pending = not settings.is_background or find_restarter() is not None
+    manager_of(settings).stop()
+    record.clear()
+    return is_pending
 
 
 def stop_running_node(data: Path) -> None:

@@ -7,6 +7,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TextIO
 
+from p2pmods.cli.service.restarter import DELAY_MESSAGE
 from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
@@ -68,6 +69,7 @@ def start_failure(data: Path) -> UserError:
     lines: list[str] = []
     with suppress(OSError):
         lines = read_log(data / LOG_FILE, 16 << 10).decode("utf-8", "replace").splitlines()
+    lines = [line for line in lines if DELAY_MESSAGE not in line]
     advice = f"hint: read its log with `{suggest('logs')}`"
     while lines and lines[-1].startswith("hint: "):
         advice = printable(lines.pop(), 500)

@@ -2,7 +2,7 @@
 
 Each starts the node when the user logs in and restarts it after a failure, but not after a clean exit. systemd
 and launchd can also listen on the node's port and start it for the first request. Where there is no such program,
-`Background` starts the node as a detached process.
+`Background` starts a detached process. That process and the Windows task are restarters (see `restarter.py`).
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TextIO
+from xml.parsers.expat import ExpatError
 from xml.sax.saxutils import escape
 
+from p2pmods.cli.service import restarter
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
-from p2pmods.cli.service.settings import settings_file
+from p2pmods.cli.service.settings import find_restarter, settings_file, start_record
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.errors import UserError, printable
 from p2pmods.httpd.inherited import LAUNCHD_SOCKET_NAME
@@ -42,6 +44,7 @@ COMMAND_TIMEOUT: Final = 60.0  # Seconds for `systemctl` and similar commands.
 UNLOAD_TIMEOUT: Final = 20.0  # Seconds. `bootout` returns before launchd has released the agent (ExitTimeOut).
 # Characters that systemd rejects in a program's path: string_is_safe in its config_parse_exec.
 _UNSAFE_IN_PROGRAM_PATH: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")
+_START_LIMIT: Final = "StartLimitIntervalSec=30\nStartLimitBurst=10\n"  # More than a node's own backoff allows.
 DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 
 
@@ -71,6 +74,12 @@ class ServiceManager(Protocol):
     def restart(self) -> None:
         """Start the node, ending any process that the service still has. Raises UserError."""
 
+    def stop(self) -> None:
+        """End any process that the service still has, so that a crashed node is not restarted. Raises UserError."""
+
+    def is_outdated(self) -> bool:
+        """Return whether an earlier release defined the service for this program, with a slower restart."""
+
     def remove(self) -> None:
         """Remove the service, or whatever a failed `install` left. The node must have stopped. Raises UserError."""
 
@@ -95,6 +104,38 @@ def manager_of(settings: ServiceSettings | None) -> ServiceManager:
 def node_arguments() -> list[str]:
     """Return the arguments with which `sys.executable` runs the service's node."""
     return [*p2pmods_arguments(), "up", "--service", str(settings_file())]
+
+
+def node_command(program: Path) -> list[str]:
+    """Return the command with which a restarter that is run by `program` starts the node."""
+    return [
+        str(program.with_name("python.exe") if program.name.lower() == "pythonw.exe" else program),
+        *node_arguments(),
+    ]
+
+
+def restarter_arguments(program: Path) -> list[str]:
+    return [*p2pmods_arguments(), *restarter.ARGUMENTS, start_record().path, *node_command(program)]
+
+
+def end_restarter() -> None:
+    """End the restarter, if there is one, and any node that it is starting."""
+    if (process := find_restarter()) is None:
+        return
+    import psutil
+
+    with suppress(psutil.Error):
+        # Windows has no signal that the restarter could pass on.
+        for each in (process, *(process.children(recursive=True) if os.name == "nt" else ())):
+            each.terminate()
+    deadline = time.monotonic() + UNLOAD_TIMEOUT
+    while find_restarter() == process:
+        if time.monotonic() > deadline:
+            raise UserError(
+                f"the service did not stop within {UNLOAD_TIMEOUT:.0f} s",
+                hint=f"kill process {process.pid} and its child",
+            )
+        time.sleep(restarter.POLL_INTERVAL)
 
 
 class Systemd:
@@ -157,6 +198,13 @@ class Systemd:
         self.reset_start_limit()
         _run_checked("systemctl", "--user", "restart", NAME)
 
+    def stop(self) -> None:
+        _run("systemctl", "--user", "stop", NAME)
+
+    def is_outdated(self) -> bool:
+        old = systemd_unit([sys.executable, *node_arguments()]).replace(_START_LIMIT, "")
+        return self._unit.read_text("utf-8", "replace") == old.replace("RestartSec=1\n", "RestartSec=10\n")
+
     def remove(self) -> None:
         units = [unit for unit in (self._socket_unit, self._unit) if _is_our_unit(unit)]
         if not units:
@@ -202,20 +250,20 @@ def _is_our_unit(unit: Path) -> bool:
 def systemd_unit(command: Sequence[str], *, has_socket: bool = False) -> str:
     """Return the text of the unit file that runs `command`.
 
-    With a socket, requests would wait during a pause between restarts, so there is none (see `node_process.py`). If
-    the program cannot even run, the start limit makes systemd close the port. The socket is wanted and not required,
-    so that the node can move to a free port if another user has taken its own.
+    A node that keeps crashing delays its own start, and refuses requests meanwhile (see `node_process.py`). If the
+    program cannot even run, the start limit makes systemd give up and close the port. The socket is wanted and not
+    required, so that the node can move to a free port if another user has taken its own.
     """
-    dependencies = f"Wants={SOCKET_UNIT}\nAfter={SOCKET_UNIT}\nStartLimitIntervalSec=30\nStartLimitBurst=10\n"
+    dependencies = f"Wants={SOCKET_UNIT}\nAfter={SOCKET_UNIT}\n"
     also = f"Also={SOCKET_UNIT}\n"
     return f"""{UNIT_MARKER}
 [Unit]
 Description={DESCRIPTION}
-{dependencies if has_socket else ""}
+{dependencies if has_socket else ""}{_START_LIMIT}
 [Service]
 ExecStart=:{" ".join(map(_quoted, command))}
 Restart=on-failure
-RestartSec={"100ms" if has_socket else 10}
+RestartSec={"100ms" if has_socket else 1}
 
 [Install]
 WantedBy=default.target
@@ -273,7 +321,7 @@ class Launchd:
     def install(self, program: Path, socket: Address | None = None) -> str:
         retry_timeout = 0.0
         if self._plist.exists():
-            self._unload()
+            self.stop()
             retry_timeout = UNLOAD_TIMEOUT
         self._plist.parent.mkdir(parents=True, exist_ok=True)
         self._plist.write_bytes(launchd_agent([str(program), *node_arguments()], socket))
@@ -287,12 +335,18 @@ class Launchd:
         _run("launchctl", "bootstrap", self._domain, str(self._plist))  # Fails if the agent is loaded.
         _run_checked("launchctl", "kickstart", "-k", f"{self._domain}/{NAME}")
 
-    def remove(self) -> None:
-        self._unload()
-        self._plist.unlink(missing_ok=True)
-
-    def _unload(self) -> None:
+    def stop(self) -> None:
         _run("launchctl", "bootout", f"{self._domain}/{NAME}")  # Fails if the agent is not loaded.
+
+    def is_outdated(self) -> bool:
+        with suppress(OSError, ValueError, ExpatError, LookupError, TypeError):
+            agent = plistlib.loads(self._plist.read_bytes())
+            return agent["ProgramArguments"][0] == sys.executable and "ProcessType" not in agent
+        return False
+
+    def remove(self) -> None:
+        self.stop()
+        self._plist.unlink(missing_ok=True)
 
     def advice(self) -> list[str]:
         text = f"if `{suggest('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW_HINT}"
@@ -305,7 +359,9 @@ def launchd_agent(command: Sequence[str], socket: Address | None = None) -> byte
         "Label": NAME,
         "ProgramArguments": list(command),
         "RunAtLoad": True,
-        "KeepAlive": {"SuccessfulExit": False},  # launchd waits ten seconds between starts.
+        "KeepAlive": {"SuccessfulExit": False},
+        "ThrottleInterval": 1,  # Seconds between starts, instead of ten. The node has its own backoff.
+        "ProcessType": "Interactive",  # Otherwise launchd limits the CPU and I/O for which `go` is waiting.
     }
     if socket is not None:
         family = "IPv6" if ":" in socket.host else "IPv4"
@@ -322,8 +378,7 @@ def launchd_agent(command: Sequence[str], socket: Address | None = None) -> byte
 class TaskScheduler:
     """A Windows task that runs at logon. It needs no administrator as long as its trigger names this user.
 
-    Task Scheduler does not restart a program that exits with an error, so the task runs `p2pmods service run`, which
-    does.
+    Task Scheduler does not restart a program that exits with an error, so the task runs a restarter.
     """
 
     can_hold_socket = False
@@ -338,11 +393,11 @@ class TaskScheduler:
         return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
 
     def install(self, program: Path, socket: Address | None = None) -> str:
-        starter, arguments = program.with_name("pythonw.exe"), [*p2pmods_arguments(), "service", "run"]
+        starter, arguments = program.with_name("pythonw.exe"), restarter_arguments(program)
         if standalone_binary() is not None or not starter.exists():
             starter, arguments = Path(windows_program("conhost")), ["--headless", str(program), *arguments]
         text = logon_task(starter, arguments, os.environ)
-        _run("schtasks", "/End", "/TN", NAME)  # End an earlier task, whose node has already stopped.
+        self.stop()
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "task.xml"
             file.write_text(text, "utf-16")
@@ -354,11 +409,19 @@ class TaskScheduler:
         return False
 
     def restart(self) -> None:
-        _run("schtasks", "/End", "/TN", NAME)
+        self.stop()
         _run_checked("schtasks", "/Run", "/TN", NAME)
+
+    def stop(self) -> None:
+        end_restarter()
+        _run("schtasks", "/End", "/TN", NAME)
+
+    def is_outdated(self) -> bool:
+        return False
 
     def remove(self) -> None:
         if self.installed() is not None:
+            self.stop()
             _run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
 
     def advice(self) -> list[str]:
@@ -366,10 +429,10 @@ class TaskScheduler:
 
 
 class Background:
-    """A detached process in place of a service, as in containers and WSL. Nothing restarts it."""
+    """A detached restarter in place of a service, as in containers and WSL."""
 
     can_hold_socket = False
-    _started: ClassVar[list[subprocess.Popen[bytes]]] = []  # The nodes that this command has started.
+    _started: ClassVar[list[subprocess.Popen[bytes]]] = []  # The restarters that this command has started.
 
     def __init__(self, settings: ServiceSettings) -> None:
         self._settings = settings
@@ -384,6 +447,7 @@ class Background:
         return "a background process"
 
     def install(self, program: Path, socket: Address | None = None) -> str:
+        self.stop()
         data = self._settings.data
         make_data_directory(data)
         flags = getattr(subprocess, "CREATE_NO_WINDOW", 0) | getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
@@ -392,7 +456,7 @@ class Background:
             with suppress(OSError):  # The node opens the log itself. This catches only the errors before that.
                 output = stack.enter_context(open_log(data / LOG_FILE))
             process = subprocess.Popen(
-                [program, *node_arguments()],
+                [program, *restarter_arguments(program)],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -405,9 +469,9 @@ class Background:
         return "a background process"
 
     @classmethod
-    def has_exited(cls) -> bool:
-        """Return whether the node that this command started last has exited."""
-        return bool(cls._started) and cls._started[-1].poll() is not None
+    def has_failed(cls) -> bool:
+        """Return whether the node that this command started last has failed, or its restarter has."""
+        return start_record().crashes > 0 or bool(cls._started and cls._started[-1].poll())
 
     def holds_socket(self) -> bool:
         return False
@@ -415,9 +479,15 @@ class Background:
     def restart(self) -> None:
         self.install(Path(sys.executable))
 
+    def is_outdated(self) -> bool:
+        return False
+
     def remove(self) -> None:
-        """End a node that this command started and that is not ready yet, and so cannot be asked to stop."""
-        while self._started:
+        self.stop()
+
+    def stop(self) -> None:
+        end_restarter()
+        while self._started:  # One that has only just started is not in the record yet.
             process = self._started.pop()
             process.terminate()
             with suppress(subprocess.TimeoutExpired):
@@ -427,19 +497,6 @@ class Background:
         in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
         advice = "add `p2pmods service start` to ~/.profile or the container's entrypoint to survive a reboot"
         return [advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)]
-
-
-def start_without_window() -> int:
-    """Run the service's node until it exits, and return its exit status.
-
-    On Windows it gets a hidden console. Without any console, every `go` and `git` process that it starts would open a
-    window.
-    """
-    program = Path(sys.executable)
-    if program.name.lower() == "pythonw.exe":
-        program = program.with_name("python.exe")
-    devnull, hidden = subprocess.DEVNULL, getattr(subprocess, "CREATE_NO_WINDOW", 0)
-    return subprocess.call([program, *node_arguments()], stdin=devnull, creationflags=hidden)
 
 
 def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, str]) -> str:

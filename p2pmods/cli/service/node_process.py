@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import os
 import sys
+import time
 import traceback
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.gc_pause import paused_gc
-from p2pmods.cli.service.activation import START_FAILED_MESSAGE
+from p2pmods.cli.service.activation import START_FAILED_MESSAGE, can_be_held
 from p2pmods.cli.service.log_file import ERROR_PREFIX
-from p2pmods.cli.service.settings import enter_service
+from p2pmods.cli.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
+from p2pmods.cli.service.settings import enter_service, start_record
 from p2pmods.cli.terminal.output import echo_err
 from p2pmods.errors import P2pmodsError, UserError, leaf_exceptions
-from p2pmods.httpd.inherited import launchd_listeners, refuse_requests, systemd_listeners
+from p2pmods.httpd.inherited import launchd_listeners, listeners_from, refuse_requests, systemd_listeners
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Mapping
     from pathlib import Path
+
+    from p2pmods.config.values import Address
 
 # Seconds for which a node that failed to start refuses requests before it exits and its manager tries again. If the
 # manager did the waiting, `go` would wait too.
@@ -27,25 +33,49 @@ RETRY_DELAY: Final = 10.0
 def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_file: Path | None) -> int:
     """Run a node until it is stopped, and return the exit status. `service_file` has the service's settings."""
     is_service = service_file is not None
-    inherited = launchd_listeners() if is_service and sys.platform == "darwin" else systemd_listeners()
+    from_restarter = os.environ.pop(SOCKET_VARIABLE, None)
+    if from_restarter is not None:
+        inherited = listeners_from([int(from_restarter)] if from_restarter else [])
+    else:
+        inherited = launchd_listeners() if is_service and sys.platform == "darwin" else systemd_listeners()
+    record = start_record(service_file) if service_file is not None and from_restarter is None else None
     with ExitStack() as until_ready:
+
+        def on_ready(listen: Address) -> None:
+            until_ready.close()
+            if from_restarter is not None:
+                report_ready(f"{listen.host} {listen.port}" if can_be_held(listen) else "")
+
         for listener in inherited:
             until_ready.enter_context(listener)
         try:
+            if record is not None:
+                _back_off(record.begin(time.time()), inherited)
             if service_file is not None:
                 flags = enter_service(service_file)
             with paused_gc():
                 from p2pmods.cli.commands.up import up
 
-            return up(
-                flags, with_parent=with_parent, is_service=is_service, inherited=inherited, on_ready=until_ready.close
-            )
+            status = up(flags, with_parent=with_parent, is_service=is_service, inherited=inherited, on_ready=on_ready)
         except Exception as error:
-            if not inherited or inherited[0].fileno() < 0:
+            if not inherited or inherited[0].fileno() < 0 or from_restarter is not None:
                 raise
             status = _report(error)
             refuse_requests(inherited, START_FAILED_MESSAGE, RETRY_DELAY)
             return status
+    if record is not None:
+        record.clear()
+    return status
+
+
+def _back_off(delay: float, inherited: list[socket.socket]) -> None:
+    """Wait before the start of a node that keeps crashing, without making `go` wait."""
+    if delay:
+        log_delay(delay)
+    if inherited:
+        refuse_requests(inherited, START_FAILED_MESSAGE, delay)
+    else:
+        time.sleep(delay)
 
 
 def _report(error: Exception) -> int:

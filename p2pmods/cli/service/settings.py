@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
+from p2pmods.cli.service.restarter import ARGUMENTS, StartRecord
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.settings import BY_KEY, PREFIX
@@ -27,6 +28,8 @@ from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+    import psutil
 
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
 _SAVED_VARIABLES: Final = re.compile(
@@ -70,6 +73,23 @@ def settings_file() -> Path:
     return user_config_file().with_name("service.json")
 
 
+def start_record(service_file: Path | None = None) -> StartRecord:
+    """Return the record of the service's starts, which is beside service.json."""
+    return StartRecord(str((service_file or settings_file()).with_suffix(".starts")))
+
+
+def find_restarter() -> psutil.Process | None:
+    """Return the process that restarts the service's node, if there is one."""
+    import psutil
+
+    with suppress(psutil.Error, OSError, OverflowError):
+        process = psutil.Process(start_record().pid)
+        words = process.cmdline()  # The ID may have been reused.
+        if any(words[index : index + len(ARGUMENTS)] == ARGUMENTS for index in range(len(words))):
+            return process
+    return None
+
+
 def environment_to_save(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the variables in `environ` from which p2pmods, Go and Git read settings."""
     return {name: text for name, text in environ.items() if _SAVED_VARIABLES.fullmatch(name)}
@@ -107,7 +127,8 @@ def write_settings(settings: ServiceSettings) -> None:
 
 
 def remove_settings() -> None:
-    """Delete service.json, and its directory if that is then empty. Raises OSError."""
+    """Delete the service's files, and their directory if that is then empty. Raises OSError."""
+    Path(start_record().path).unlink(missing_ok=True)
     settings_file().unlink(missing_ok=True)
     with suppress(OSError):  # Keep the directory if it is not empty.
         settings_file().parent.rmdir()

@@ -17,10 +17,9 @@ from xml.etree import ElementTree
 import pytest
 import trio
 
-from p2pmods.cli.commands import service
 from p2pmods.cli.service.lifecycle import permanent_executable
 from p2pmods.cli.service.log_file import MAX_LOG_SIZE, open_log
-from p2pmods.cli.service.managers import launchd_agent, logon_task, service_manager, systemd_unit
+from p2pmods.cli.service.managers import launchd_agent, logon_task, node_command, service_manager, systemd_unit
 from p2pmods.cli.service.settings import ServiceSettings, environment_to_save, write_settings
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
 from p2pmods.errors import UserError
@@ -242,8 +241,8 @@ def test_systemd_accepts_the_unit_with_any_path(tmp_path: Path) -> None:
 def test_path_cannot_inject_a_line_into_the_unit() -> None:
     plain = systemd_unit(["/usr/bin/python", "up"]).splitlines()
     odd = systemd_unit(["/usr/bin/python", UNUSUAL_ARGUMENT]).splitlines()
-    assert [line for line, old in zip(odd, plain, strict=True) if line != old] == [odd[5]]
-    assert odd[5].startswith('ExecStart=:"/usr/bin/python" "a ')
+    assert [line for line, old in zip(odd, plain, strict=True) if line != old] == [odd[7]]
+    assert odd[7].startswith('ExecStart=:"/usr/bin/python" "a ')
 
 
 @on_linux
@@ -267,6 +266,7 @@ def test_launchd_restarts_the_agent_only_after_a_failure() -> None:
     agent = plistlib.loads(launchd_agent(["/Users/a & b/python", "-m", "p2pmods"]))
     assert agent["ProgramArguments"] == ["/Users/a & b/python", "-m", "p2pmods"]
     assert (agent["RunAtLoad"], agent["KeepAlive"]) == (True, {"SuccessfulExit": False})
+    assert (agent["ThrottleInterval"], agent["ProcessType"]) == (1, "Interactive")
 
 
 def test_windows_task_is_for_this_user_and_has_no_time_limit() -> None:
@@ -283,20 +283,8 @@ def test_windows_task_is_for_this_user_and_has_no_time_limit() -> None:
     assert found["DisallowStartIfOnBatteries"] == found["StopIfGoingOnBatteries"] == "false"
 
 
-def test_windows_task_restarts_a_failed_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    results, waits = [3, 1, 0], []
-
-    def start(command: list[str], creationflags: int, **_: object) -> int:
-        assert command[:5] == [Path("bin/python.exe"), "-P", "-m", "p2pmods", "up"]
-        assert creationflags == 0x8000000  # A hidden console, which `go` and `git` inherit.
-        return results.pop(0)
-
-    monkeypatch.setattr(sys, "executable", "bin/pythonw.exe")
-    monkeypatch.setattr(subprocess, "CREATE_NO_WINDOW", 0x8000000, raising=False)
-    monkeypatch.setattr(subprocess, "call", start)
-    monkeypatch.setattr(service.time, "sleep", waits.append)
-    assert service.run() == 0
-    assert (results, waits) == ([], [10.0, 10.0])
+def test_the_windows_task_gives_the_node_a_console() -> None:
+    assert node_command(Path("bin/pythonw.exe"))[0] == str(Path("bin/python.exe"))
 
 
 @pytest.mark.parametrize("starter", ["pythonw.exe", "conhost.exe"])

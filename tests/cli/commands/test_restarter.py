@@ -1,0 +1,238 @@
+"""A crashed node is restarted at once, later if it keeps crashing, and never after `p2pmods stop`."""
+
+from __future__ import annotations
+
+import os
+import plistlib
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import psutil
+import pytest
+
+from p2pmods.cli.client.control_api import find_node, http_request
+from p2pmods.cli.service import lifecycle, managers, node_process, restarter
+from p2pmods.cli.service.activation import activate
+from p2pmods.cli.service.lifecycle import follow_strict_mode, plan_service, remove_service, start_service
+from p2pmods.cli.service.restarter import Restarter, StartRecord
+from p2pmods.cli.service.settings import ServiceSettings, find_restarter, settings_file, start_record, write_settings
+from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.errors import UserError
+from tests.cli.runner import p2pmods_in_process
+from tests.polling import wait_until_sync
+from tests.scripts import script
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+FLAGS = {"mesh": False, "upstream": "off"}
+
+
+@pytest.fixture
+def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
+    settings_file().parent.mkdir(parents=True, exist_ok=True)
+    return home / "data"
+
+
+@pytest.fixture
+def background(data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(type(managers.service_manager()), "is_available", lambda _self: False)
+    yield
+    remove_service()
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return probe.getsockname()[1]
+
+
+def delays(path: Path, uptimes: list[float]) -> list[float]:
+    """Return the delay before each start, if the runs last for `uptimes` and each start is a new process."""
+    now, found = 1e9, []
+    for uptime in uptimes:
+        found.append(StartRecord(str(path)).begin(now))
+        now += found[-1] + uptime
+    return found
+
+
+def test_only_crashes_in_quick_succession_are_delayed(tmp_path: Path) -> None:
+    assert delays(tmp_path / "a", [30] * 50) == [0] * 50
+    assert delays(tmp_path / "b", [1] * 11 + [30, 1, 1]) == [0, 0, 0, 0.5, 1, 2, 4, 8, 16, 30, 30, 30, 0, 0]
+
+
+@pytest.mark.parametrize("content", [b"", b"\xff x", b"1 2", b"1 1000000000 " + b"9" * 5000, b"-1 " * 3])
+def test_a_damaged_record_never_keeps_the_node_from_starting(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "starts").write_bytes(content)
+    assert StartRecord(str(tmp_path / "starts")).begin(1e9) <= restarter.MAX_DELAY
+
+
+@pytest.mark.posix("signals")
+@pytest.mark.usefixtures("background")
+def test_a_killed_node_is_restarted_and_requests_wait_for_it(data: Path) -> None:
+    first = start_service(plan_service({**FLAGS, "listen": f"127.0.0.1:{free_port()}"})).node
+    parent = find_restarter()
+    assert parent is not None
+    second = subprocess.run(parent.cmdline(), check=False, timeout=120)
+    assert (second.returncode, find_restarter()) == (0, parent), "there is only one restarter"
+
+    os.kill(first.pid, signal.SIGKILL)
+    wait_until_sync(lambda: [child for child in parent.children() if child.pid != first.pid], timeout=120)
+    assert http_request(first.api, "GET", "/-/healthz", {}, None, 120)[0] == 200
+    node = find_node(data)
+    assert node is not None
+    assert "killed by signal 9" in p2pmods_in_process("logs").out
+
+    os.kill(node.pid, signal.SIGKILL)
+    assert activate(data) not in (None, node), "a command does not take the data directory from the next node"
+    assert p2pmods_in_process("stop").status == 0
+    assert (find_restarter(), find_node(data)) == (None, None)
+
+
+@pytest.mark.parametrize("command", [("stop",), ("service", "remove"), ("restart",)])
+@pytest.mark.usefixtures("background")
+def test_commands_end_a_restarter_whose_node_keeps_failing(
+    data: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
+) -> None:
+    monkeypatch.setattr(managers, "node_command", lambda program: [str(program), "-S", "-c", "raise SystemExit(1)"])
+    with pytest.raises(UserError, match="failed to start"):
+        lifecycle.restart_service(saved(data, is_background=True))
+    wait_until_sync(lambda: start_record().crashes > restarter.MAX_IMMEDIATE_RESTARTS, timeout=120)
+    process = find_restarter()
+    assert process is not None
+    managers.Background._started.pop().returncode = 0  # As if another command had started it.
+    assert p2pmods_in_process(*command).status == (command == ("restart",))
+    assert not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+    process.wait()
+
+
+def saved(data: Path, **fields: object) -> ServiceSettings:
+    settings = ServiceSettings({**FLAGS, "data": str(data), "listen": f"127.0.0.1:{free_port()}"}, {}, **fields)
+    write_settings(settings)
+    return settings
+
+
+def test_a_process_that_reuses_the_restarters_id_is_left_alone(data: Path) -> None:
+    start_record().begin(time.time())
+    assert find_restarter() is None
+
+
+# The first run becomes ready and crashes. The second connects to its own socket, and then hangs or fails. The third
+# checks that the connection is gone.
+NODE = """
+import os, socket, sys, time
+runs, port, fault = sys.argv[1:]
+with open(runs, "a") as file:
+    file.write(str(bool(os.environ["_P2PMODS_RESTARTER_SOCKET"])) + " ")
+run = len(open(runs).read().split())
+if run == 1:
+    print("127.0.0.1", port, flush=True)
+if run == 2 and fault == "hang":
+    time.sleep(600)
+if socket.socket().connect_ex(("127.0.0.1", int(port))) == 0:
+    open(runs + ".open", "a").write(str(run))
+sys.exit(run < 3)
+"""
+
+
+@pytest.mark.posix("inherited sockets")
+@pytest.mark.parametrize("fault", ["exit", "hang"])
+def test_the_port_closes_if_the_restarted_node_cannot_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    runs, wait = tmp_path / "runs", restarter.select.select
+
+    def expire(readers: list[object], *arguments: object) -> object:
+        if fault == "hang" and arguments[-1] is not None:
+            wait_until_sync(lambda: "True" in runs.read_text(), timeout=120)
+            return [], [], []
+        return wait(readers, *arguments)
+
+    monkeypatch.setattr(restarter.select, "select", expire)
+    command = [sys.executable, "-S", "-c", NODE, str(runs), str(free_port()), fault]
+    assert Restarter(str(tmp_path / "starts"), command).run() == 0
+    assert runs.read_text().split() == ["False", "True", "False"]
+    assert "".join(path.read_text() for path in tmp_path.glob("*.open")) == "2" * (fault == "exit")
+
+
+def test_the_restarter_imports_almost_nothing(tmp_path: Path) -> None:
+    arguments = ["service", "run", tmp_path / "starts", sys.executable, "-S", "-c", ""]
+    done = subprocess.run(
+        [sys.executable, "-X", "importtime", "-m", "p2pmods", *arguments], capture_output=True, text=True, check=True
+    )
+    names = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert {name.rpartition(".")[2] for name in names if name.startswith("p2pmods.")} <= {
+        *("cli", "service", "restarter", "system", "init_process")
+    }
+
+
+@pytest.fixture
+def calls(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The calls of a fake `systemctl` and `launchctl`, which succeed and start nothing."""
+    (home / "bin").mkdir()
+    for name in ("systemctl", "launchctl"):
+        script(home / "bin" / name, "open(os.environ['HOME'] + '/calls', 'a').write(' '.join(sys.argv[1:]) + '\\n')")
+    monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
+    monkeypatch.setattr(lifecycle, "wait_for_node", lambda _settings: None)
+    return home / "calls"
+
+
+def use_manager(monkeypatch: pytest.MonkeyPatch, platform: str) -> managers.ServiceManager:
+    manager = managers.service_manager(platform)
+    for module in (managers, lifecycle):
+        monkeypatch.setattr(module, "service_manager", lambda: manager)
+    return manager
+
+
+@pytest.mark.parametrize(("platform", "call"), [("linux", "stop p2pmods"), ("darwin", "bootout")])
+def test_under_a_service_manager_a_failing_node_delays_itself_until_it_is_stopped(
+    data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch, platform: str, call: str
+) -> None:
+    use_manager(monkeypatch, platform)
+    saved(data)
+    waited: list[float] = []
+    monkeypatch.setattr(restarter, "STABLE_UPTIME", 1000)
+    monkeypatch.setattr(node_process, "_back_off", lambda delay, _sockets: waited.append(delay))
+    monkeypatch.setattr(node_process, "enter_service", lambda _file: {"disk_limit": "plenty"})
+    for _ in range(5):
+        assert p2pmods_in_process("up", "--service", settings_file()).status != 0
+    assert waited == [0, 0, 0, 0.5, 1]
+    assert p2pmods_in_process("stop").out.startswith("Stopped the service")
+    assert call in calls.read_text()
+    assert "not running" in p2pmods_in_process("stop").out
+
+
+def test_restart_updates_the_systemd_unit_of_an_earlier_release(
+    data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unit = Path(use_manager(monkeypatch, "linux").install(Path(sys.executable)))
+    current = unit.read_text()
+    old = [line for line in current.splitlines(keepends=True) if not line.startswith("StartLimit")]
+    unit.write_text("".join(old).replace("RestartSec=1\n", "RestartSec=10\n"))
+    lifecycle.restart_service(saved(data))
+    assert unit.read_text() == current
+    assert "RestartSec=1\n" in current
+
+
+def test_the_launchd_agent_has_a_socket_only_in_strict_mode(
+    data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manager = use_manager(monkeypatch, "darwin")
+    plan = plan_service({**FLAGS, "listen": f"127.0.0.1:{free_port()}"})
+    assert (plan.is_activated, plan.with_strict(True).is_activated) == (False, True)
+    start_service(plan.with_strict(True))
+    agent = Path(manager.installed() or "")
+    assert "Sockets" in plistlib.loads(agent.read_bytes())
+    for token in (None, "secret-token", None):
+        write_setup_record(data, SetupRecord("http://127.0.0.1:1", "", None, "", token))
+        follow_strict_mode(data)
+        assert ("Sockets" in plistlib.loads(agent.read_bytes())) == (token is not None)
+
+    agent.write_bytes(plistlib.dumps({"ProgramArguments": [sys.executable]}))  # From an earlier release.
+    lifecycle.restart_service(plan.settings)
+    assert "ProcessType" in plistlib.loads(agent.read_bytes())
