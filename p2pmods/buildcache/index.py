@@ -167,11 +167,11 @@ class BuildCacheIndex:
         in_use: Callable[[set[GoCache]], set[GoCache]],
         *,
         distrusted: Collection[str] = (),
-        withdrawn: Collection[str] = (),
+        is_refused: Callable[[str], bool] = lambda _module: False,
     ) -> EvictionResult:
         """Evict downloaded packages.
 
-        This evicts the oldest beyond `max_bytes`, those attested by `distrusted` nodes, and those of `withdrawn`
+        This evicts the oldest beyond `max_bytes`, those attested by `distrusted` nodes, and those of refused
         module versions.
 
         `in_use` selects the caches that a build is using. Archives in those caches, and their rows, are left for a
@@ -181,7 +181,7 @@ class BuildCacheIndex:
         for row in _decode_rows(self._execute(f"{_SELECT}{_DOWNLOADED} ORDER BY at DESC", [()])):
             if row.is_cached():
                 max_bytes -= row.compiled.size
-                is_banned = row.compiled.module in withdrawn or any(
+                is_banned = is_refused(row.compiled.module) or any(
                     attestation.node in distrusted for attestation in row.attestations
                 )
                 if max_bytes >= 0 and not is_banned:

@@ -3,7 +3,7 @@
 An archive reveals much of its source, and of the source of everything it imports: constants, embedded files and the
 bodies of inlinable functions. So a teammate gets it only if they could also get the zip of each of those modules.
 That is the case if the checksum database lists the zip, if the team shares the module's private path, or if the
-teammate knows the zip's hash. Nobody gets it if one of those versions is denied or has been withdrawn as malware.
+teammate knows the zip's hash. Nobody gets it if one of those versions is refused (see `p2pmods.policy`).
 """
 
 from __future__ import annotations
@@ -53,12 +53,14 @@ class BuildCacheServer:
         index: BuildCacheIndex,
         key: Callable[[], Ed25519PrivateKey],
         is_on: Callable[[], bool],
+        is_refused: Callable[[str], bool],
         limits: BuildCacheLimits,
     ) -> None:
         self.uploaded = ByteCounts()  # compiled packages, without the attestations
         self._index = index
         self._key = key
         self._is_on = is_on
+        self._is_refused = is_refused
         self._limits = limits
         self._threads = trio.CapacityLimiter(limits.max_in_flight)
         self._grants: BoundedDict[bytes, None] = BoundedDict(MAX_GRANTS)
@@ -112,11 +114,10 @@ class BuildCacheServer:
 
         `tags` are the short hashes in its request, some of which may prove that it knows a zip's hash (`source_tag`).
         """
-        withdrawn = mesh.blocked_versions()
 
         @cache
         def may_have(source: SourceModule) -> bool:
-            if source.module in withdrawn or mesh.is_denied(source.path, source.version):
+            if self._is_refused(source.module):
                 return False
             return mesh.policy.may_ask(source.path) and (
                 mesh.policy.is_team_module(source.path)

@@ -25,7 +25,8 @@ from p2pmods.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.buildcache.server import BuildCacheServer
 from p2pmods.buildcache.teammate_client import BuildCacheClient
 from p2pmods.config.build_cache_switch import FILE_NAME, is_on
-from p2pmods.errors import StoreError, UserError
+from p2pmods.errors import InvalidPath, InvalidVersion, StoreError, UserError
+from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
@@ -104,7 +105,7 @@ class BuildCache:
         self._signers = signers
         self._tasks = tasks
         self._index = BuildCacheIndex(data)
-        self._server = BuildCacheServer(self._index, key, self.is_on, limits)
+        self._server = BuildCacheServer(self._index, key, self.is_on, self._is_refused, limits)
         self._downloaded = ByteCounts()
         self._conflicts = ConflictHandler(self._index, alarms, key, self._teammates, self._evict_distrusted, limits)
         self._attester = Attester(self._index, self.history, limits)
@@ -229,31 +230,31 @@ class BuildCache:
             await self._cleanup_due.wait()
 
     async def _evict(self) -> set[GoCache]:
-        """Apply the size limit, alarms, withdrawals and `build-cache off`. Return the caches that are busy."""
+        """Apply the size limit, alarms, refusals and `build-cache off`. Return the caches that are busy."""
         evict = partial(
             self._index.evict,
             self.limits.max_downloaded_bytes if self.is_on() else 0,
             self.caches_in_use,
             distrusted=set(self._conflicts.distrusted),
-            withdrawn=self._withdrawn(),
+            is_refused=self._is_refused,
         )
         return (await trio.to_thread.run_sync(evict)).busy
 
     def _count_download(self, node: str) -> None:
         self._downloaded.add(node, 0, files=1)
 
-    def _withdrawn(self) -> set[str]:
-        return {module for mesh in self._meshes() for module in mesh.blocked_versions()}
+    def _is_refused(self, name: str) -> bool:
+        """Return whether the version PATH@VERSION may not be used. May be called in any thread."""
+        path, _, version = name.rpartition("@")
+        policies = {mesh.marks for mesh in self._meshes()}  # They all have that of the store.
+        try:
+            return name != STDLIB and any(marks.refusal(ModuleVersion(path, version)) for marks in policies)
+        except (InvalidPath, InvalidVersion):  # No rule can match an invalid name.
+            return any(marks.rules().allow for marks in policies)
 
-    def _may_download(self, build: Build, package: AttestedPackage) -> bool:
-        """Return whether no alarm or withdrawal rules out the package.
-
-        Any module of the build may have inlined code from a withdrawn one, so a withdrawal leaves only the standard
-        library.
-        """
-        if any(attestation.node in self._conflicts.distrusted for attestation in package.attestations):
-            return False
-        return package.compiled.module == STDLIB or build.modules.isdisjoint(self._withdrawn())
+    def _may_download(self, package: AttestedPackage) -> bool:
+        """Return whether no alarm rules out the package."""
+        return not any(attestation.node in self._conflicts.distrusted for attestation in package.attestations)
 
     async def _evict_distrusted(self) -> None:
         if await self._evict():
@@ -319,10 +320,12 @@ class BuildCache:
             raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
         wanted, conflicts = await in_thread(choose_downloads, responses, build, self._signers.required)
         wanted = [package for package in wanted if only is None or package.compiled.package in only]
+        if await in_thread(any, map(self._is_refused, build.modules)):  # Any module may have inlined its code.
+            wanted = [package for package in wanted if package.compiled.module == STDLIB]
         for conflict in conflicts:
             self._tasks.start_soon(self._conflicts.report_conflict, conflict, build.cache)
         await in_thread(self._index.record_downloaded, build.cache, [package.attestations for package in wanted])
-        await download.run(wanted, partial(self._may_download, build))
+        await download.run(wanted, self._may_download)
 
     async def _record_downloads(self, download: BuildDownload) -> None:
         """Index the downloads again. An alarm or `build-cache off` may have evicted rows while they were written."""

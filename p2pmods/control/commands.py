@@ -25,6 +25,7 @@ from p2pmods.control.store_reports import held_report, refused_report, why_repor
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.policy.marks import MarkState
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.membership.messages import MAX_REVOKED
 
@@ -196,7 +197,8 @@ async def _remove(node: CommandTarget, request: CommandRequest) -> RemovalReport
     """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked."""
     report: RemovalReport = {"removed": [], "missing": []}
     for module in await parse_modules(request.body):
-        if await trio.to_thread.run_sync(node.commands.local_files.version_kinds, module):
+        is_removed = any(mark.state is MarkState.REMOVED for mark in node.commands.store.marks(module))
+        if not is_removed and await trio.to_thread.run_sync(node.commands.local_files.has_version, module):
             await trio.to_thread.run_sync(node.commands.store.remove, module)
             report["removed"].append(str(module))
         else:

@@ -14,11 +14,11 @@ from p2pmods.errors import P2pmodsError, StoreError
 from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FetchResult
-from p2pmods.policy.marks import MarkState
+from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from p2pmods.control.mesh_commands import MeshCommands
     from p2pmods.fetch.cache_contents import LocalFiles
@@ -118,24 +118,39 @@ class FileCommands:
         Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
         file's hash in the client's go.sum. `toolchain` is only copied into the report.
         """
-        here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, items)
+        here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, items, listed_h1)
         wanted = [key for _, key in missing if key is not None]
-        denied = await trio.to_thread.run_sync(denied_zips, self._store, wanted)
-        wanted = [key for key in wanted if key not in denied]  # It does not matter which peers have these.
+        refused = await trio.to_thread.run_sync(refusals, self._local_files, wanted)
+        wanted = [key for key in wanted if key not in refused]  # It does not matter which peers have these.
         found = await self._mesh_commands.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
         found |= await self._mesh_commands.locate_by_hash(hashes)
         peer, nowhere = await trio.to_thread.run_sync(_split_by_holders, missing, found)
-        return {"here": here, "peer": peer, "nowhere": nowhere, "denied": [*denied.values()], "toolchain": toolchain}
+        return {
+            "here": here,
+            "peer": peer,
+            "nowhere": nowhere,
+            "denied": describe_refusals(refused),
+            "toolchain": toolchain,
+        }
 
 
-def denied_zips(store: Store, keys: Iterable[FileKey]) -> dict[FileKey, DeniedVersion]:
-    """Return the zips among `keys` that the rules or the upstream refuse, which `p2pmods get` cannot change."""
-    denied: dict[FileKey, DeniedVersion] = {}
-    for key in (key for key in keys if key.kind is FileKind.ZIP):
-        if (mark := store.refusal(key)) and mark.state not in (MarkState.POISONED, MarkState.REMOVED):
-            denied[key] = {"module": key.module.path, "version": key.module.version, "reason": mark.reason}
-    return denied
+def refusals(local_files: LocalFiles, keys: Iterable[FileKey]) -> dict[FileKey, Mark]:
+    """Return those of `keys` that are refused, each with the reason."""
+    return {key: mark for key in keys if (mark := local_files.refusal(key)) is not None}
+
+
+def describe_refusals(refused: Mapping[FileKey, Mark]) -> list[DeniedVersion]:
+    """Return `denied` of `check --json`."""
+    return [
+        {
+            "module": mark.module.path,
+            "version": mark.module.version,
+            "state": mark.state.value,
+            "reason": mark.reason if mark.state is MarkState.DENIED else str(mark),
+        }
+        for mark in dict.fromkeys(refused.values())
+    ]
 
 
 def _fetch_result(stored: StoredFile) -> FetchResult:
@@ -145,14 +160,14 @@ def _fetch_result(stored: StoredFile) -> FetchResult:
 
 
 def split_by_cached(
-    local_files: LocalFiles, items: Sequence[Any]
+    local_files: LocalFiles, items: Sequence[Any], listed_h1: Callable[[FileKey], str | None]
 ) -> tuple[list[Any], list[tuple[Any, FileKey | None]]]:
     """Split `items` into the cached files and the others, each paired with its key or None if it is invalid.
 
     Blocks for a time proportional to the number of items.
     """
     named = [(item, parse_file_key(item)) for item in items]
-    held = local_files.filter_held([key for _, key in named if key is not None])
+    held = local_files.filter_held([key for _, key in named if key is not None], listed_h1)
     return [item for item, key in named if key in held], [pair for pair in named if pair[1] not in held]
 
 

@@ -1,39 +1,80 @@
-"""Tells which files and versions of a module are cached on this machine."""
+"""The one view of the files that this machine has, and of whether they may be used.
+
+A file can be in six places. The store and Go's module cache are on disk, and serve any client. The pinned files are
+on disk too, but serve only a client that knows their hash. The write queue, the deferred proofs and the metadata that
+was fetched for peers are in memory.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
+from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.types import StoredFile, Usage
+from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from p2pmods.policy.marks import Mark
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
 
-class LocalFiles:
-    """A combined view of the store and Go's module cache.
+class Copy(NamedTuple):
+    """A copy of a file. `h1` is its hash as recorded, if any, and `sender` is the peer that it came from, or ""."""
 
-    A file is `held` (cached) if either of them has it, unless the store has marked it as removed, poisoned or
-    withdrawn.
+    h1: str | None
+    sender: str = ""
+
+
+class LocalFiles:
+    """Answers questions about all places at once. It reads no zip, and serves nothing.
+
+    A file is `held` (cached) if it is on disk and its version is not refused. `in_memory` yields the copies of a file
+    that a running node has not written.
     """
 
-    def __init__(self, store: Store, module_cache: ModuleCache | None) -> None:
+    def __init__(
+        self,
+        store: Store,
+        module_cache: ModuleCache | None,
+        in_memory: Callable[[FileKey], Iterable[Copy]] = lambda _key: (),
+    ) -> None:
         self._store = store
         self._module_cache = module_cache
+        self._in_memory = in_memory
+
+    def copies(self, key: FileKey) -> Iterator[Copy]:
+        """Yield the copies of a file in all places, even if it is refused. Blocks briefly. Raises StoreError."""
+        yield from self._in_memory(key)
+        cache = self._module_cache if self._is_in_module_cache(key) else None
+        yield from (_copy(row) for row in self._store.rows_for(key) if cache or not row.in_module_cache)
+        yield from (_copy(file) for file in self._store.pinned.files_for(key.module) if file.key == key)
+        if cache is not None:
+            yield Copy(cache.read_h1(key))
+
+    def has_version(self, module: ModuleVersion) -> bool:
+        """Return whether any file of the version has `copies`."""
+        return any(copy for kind in FileKind for copy in self.copies(FileKey(module, kind)))
+
+    def has_usable(self, key: FileKey, h1: str | None = None) -> bool:
+        """Return whether the file is not refused and has `copies`, of which one must have the hash `h1` if given."""
+        if self.refusal(key) is None:
+            with suppress(StoreError):
+                return self._is_pinned(key, h1) or any(h1 in (None, copy.h1) for copy in self.copies(key))
+        return False
 
     def kinds_by_version(self, path: str) -> dict[str, set[FileKind]]:
         """Return the cached versions of the module `path`, with the kinds of file cached for each. Blocks.
 
-        Versions that the store has marked as removed, poisoned or withdrawn are left out.
+        Refused versions are left out. So are pinned files, because a version list has no hashes.
         """
         found: dict[str, set[FileKind]] = {}
         cached = [] if self._module_cache is None else self._module_cache.versions(path)
@@ -58,22 +99,25 @@ class LocalFiles:
         }
         return {version for version in versions if self.refusal(ModuleVersion(path, version))}
 
-    def version_kinds(self, module: ModuleVersion) -> set[FileKind]:
-        """Return the kinds of file cached for one version. The cost does not grow with the number of versions."""
-        return {key.kind for key in self.filter_held([FileKey(module, kind) for kind in FileKind])}
+    def is_held(self, key: FileKey, h1: str | None = None) -> bool:
+        """Return whether the file is cached for a client whose go.sum has the hash `h1`, if any."""
+        return self._store.has(key) or self._is_outside_store(key, h1)
 
-    def is_held(self, key: FileKey) -> bool:
-        """Return whether the file is in the store or in Go's module cache."""
-        return self._store.has(key) or self._is_in_module_cache(key)
+    def filter_held(
+        self, keys: Collection[FileKey], listed_h1: Callable[[FileKey], str | None] = lambda _key: None
+    ) -> set[FileKey]:
+        """Return those of `keys` for which `is_held` is true, with one query. Blocks."""
+        held = self._store.filter_stored(keys)
+        return held | {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
+
+    def _is_outside_store(self, key: FileKey, h1: str | None) -> bool:
+        return self.refusal(key) is None and (self._is_in_module_cache(key) or self._is_pinned(key, h1))
 
     def _is_in_module_cache(self, key: FileKey) -> bool:
-        cache = self._module_cache
-        return cache is not None and not self._store.marks(key) and cache.find(key) is not None
+        return self._module_cache is not None and self._module_cache.find(key) is not None
 
-    def filter_held(self, keys: Collection[FileKey]) -> set[FileKey]:
-        """Return those of `keys` that are cached. Blocks for a time that grows with the number of keys."""
-        held = self._store.filter_stored(keys)
-        return held | {key for key in keys if key not in held and self._is_in_module_cache(key)}
+    def _is_pinned(self, key: FileKey, h1: str | None) -> bool:
+        return h1 is not None and self._store.pinned.has(key, h1)
 
     def complete_versions(self, path: str) -> list[str]:
         """Return the versions whose `required_kinds` are all cached. Blocks.
@@ -86,9 +130,13 @@ class LocalFiles:
         """Return the amount that is in Go's module cache but not in the store. Raises StoreError."""
         return Usage() if self._module_cache is None else self._store.module_cache_usage()
 
-    def has_mod_or_zip(self, module: ModuleVersion) -> bool:
+    def has_mod_or_zip(self, module: ModuleVersion, h1: str | None = None) -> bool:
         """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""
-        return any(self.is_held(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
+        return any(self.is_held(FileKey(module, kind), h1) for kind in (FileKind.MOD, FileKind.ZIP))
+
+
+def _copy(file: StoredFile) -> Copy:
+    return Copy(file.h1, file.source.id if file.source.kind is SourceKind.PEER else "")
 
 
 def final_file_nowait(store: Store, key: FileKey) -> StoredFile | None:

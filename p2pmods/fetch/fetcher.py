@@ -139,7 +139,7 @@ class Fetcher:
         self._ingester = sources.ingester
         self._write_behind = sources.write_behind
         self._policy_check = sources.policy_check
-        self._local_files = local_files
+        self.local_files = local_files
         self._failures = failures
         self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
         # The source and provider of each prefetched file that no client has requested yet.
@@ -229,7 +229,10 @@ class Fetcher:
 
     async def _join_fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
         flight_key = key, cached_only, h1
-        return await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
+        result = await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
+        if (mark := self._store.refusal(key)) is not None and mark.state not in UPSTREAM_STATES:
+            raise VersionRefused(mark)  # It was refused during the download. `PolicyCheck` handles the other marks.
+        return result
 
     async def _fetch_by_hash(self, local: FetchResult, h1: str, cached_only: bool) -> FetchResult:
         """Return the file with the hash `h1` from any source, or else `local`, the local file with a different hash.
@@ -250,6 +253,8 @@ class Fetcher:
         A cached file is not fetched again, even if it is still unverified. See PeerMetadataCache.
         """
         assert self._peers is not None
+        if (mark := self._store.refusal(key)) is not None:
+            raise refused_failure(str(key), mark)
         if (download := self._sources.downloads.get(key)) is not None:  # this node is downloading it for a client
             await download.wait()
         pending = self._pending(key)
@@ -294,7 +299,7 @@ class Fetcher:
                 tried.append(error)  # must be last, because the last error decides the verdict
         if key.kind is FileKind.INFO:
             await self._write_behind.wait_empty()
-            if self._local_files.has_mod_or_zip(key.module):
+            if self.local_files.has_mod_or_zip(key.module, h1):
                 return synthesized_info(key)
         raise self._record_failure(key, tried, self._team_advice(key, h1))
 

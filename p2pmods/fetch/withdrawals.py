@@ -15,16 +15,15 @@ from p2pmods.errors import Refused, StoreError
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.policy.marks import UPSTREAM_STATES, MarkState
-from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import MalwareRefusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.alarms.raising import Alarms
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.policy.marks import Mark
     from p2pmods.store.store import Store
     from p2pmods.upstream.errors import PolicyRefusal
@@ -47,25 +46,19 @@ class Withdrawals:
     `report` receives the version and the IDs of the peers that sent its files.
     """
 
-    def __init__(self, store: Store, write_behind: WriteBehind, alarms: Alarms, projects: Projects) -> None:
+    def __init__(self, store: Store, local_files: LocalFiles, alarms: Alarms, projects: Projects) -> None:
         self._store = store
-        self._write_behind = write_behind
+        self._local_files = local_files
+        self.has_file = local_files.has_usable
         self._alarms = alarms
         self._projects = projects
         self._lock = trio.Lock()
         self.report: Callable[[ModuleVersion, set[str]], None] = lambda _module, _senders: None
         projects.on_changed = self._update_alarms
 
-    def has_file(self, key: FileKey) -> bool:
-        """Return whether the file is cached or about to be, and is not withdrawn already. Raises StoreError."""
-        if self._store.marks(key):
-            return False
-        pinned = (file for file in self._store.pinned.files_for(key.module) if file.key == key)
-        return bool(self._write_behind.get(key) or self._store.indexed_copies(key) or any(pinned))
-
     def is_known(self, module: ModuleVersion) -> bool:
         """Return whether a cached file or a project's go.sum shows that the version exists. Raises StoreError."""
-        return any(self.has_file(FileKey(module, kind)) for kind in FileKind) or bool(self._projects.using(module))
+        return self._local_files.has_version(module) or bool(self._projects.using(module))
 
     async def withdraw(self, key: FileKey, refusal: PolicyRefusal) -> None:
         """Withdraw a version after the upstream has refused its file `key`.
@@ -89,14 +82,10 @@ class Withdrawals:
 
     def _withdraw(self, module: ModuleVersion, state: MarkState, reason: str) -> set[str]:
         """Mark the version and raise its alarm. Return the peers that sent its files. Blocks."""
-        keys = [FileKey(module, kind) for kind in FileKind]
-        senders = {pending.provider for key in keys if (pending := self._write_behind.get(key)) and pending.provider}
+        senders: set[str] = set()
         with suppress(StoreError):
-            files = [
-                *self._store.pinned.files_for(module),
-                *(held for key in keys for held in self._store.indexed_copies(key)),
-            ]
-            senders.update(file.source.id for file in files if file.source.kind is SourceKind.PEER)
+            for kind in FileKind:
+                senders.update(copy.sender for copy in self._local_files.copies(FileKey(module, kind)) if copy.sender)
         try:
             self._store.withdraw(module, state, reason)
         except StoreError as error:

@@ -74,6 +74,10 @@ class DeferredProofs:
         found = self._results.get(key)
         return found if found is not None and found.h1 == h1 else None
 
+    def hash_of(self, key: FileKey) -> str | None:
+        """Return the hash of the file if it is waiting."""
+        return None if (found := self._results.get(key)) is None else found.h1
+
     def has_room(self, content: TempFile | bytes) -> bool:
         return self._usage + _usage_of(content) <= self._max_usage
 

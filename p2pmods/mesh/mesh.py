@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks, supervised
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.errors import MalformedData
 from p2pmods.mesh.builders import (
     MeshContext,
     MeshInputs,
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.policy.marks import Marks
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
 
@@ -163,16 +163,10 @@ class Mesh:
         self.links.stop_listening()
         self.members.stop_listening()
 
-    def blocked_versions(self) -> set[str]:
-        """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""
-        return {str(mark.module) for mark in self._store.all_marks()}
-
-    def is_denied(self, path: str, version: str) -> bool:
-        """Return whether the node's rules deny this version. May be called in any thread."""
-        try:
-            return self._store.rules.denial(ModuleVersion(path, version)) is not None
-        except (InvalidPath, InvalidVersion):  # No rule can match an invalid name.
-            return bool(self._store.rules.allow)
+    @property
+    def marks(self) -> Marks:
+        """The node's marks and rules, which decide whether a version may be used."""
+        return self._store.policy
 
     def unban_all(self) -> None:
         """Lift all bans except those for bad data, and let this home grant leases again. See `PeerBans.unban_all`."""

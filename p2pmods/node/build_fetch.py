@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.fetch.bucket_modules import BucketModules
 from p2pmods.fetch.bucket_private_modules import BucketPrivateModules
-from p2pmods.fetch.cache_contents import LocalFiles
+from p2pmods.fetch.cache_contents import Copy, LocalFiles
 from p2pmods.fetch.delta import Deltas
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.fetch.peers.client import PeerFetcher
@@ -24,7 +24,10 @@ from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from p2pmods.bucket.reader import BucketReader
+    from p2pmods.gomod.module import FileKey
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sumdb import SumdbParts
@@ -57,10 +60,18 @@ def build_fetch(
 ) -> FetchParts:
     """Build the fetcher and the objects around it."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
-    local_files = LocalFiles(store, ingest.module_cache)
+    peers = _build_peers(context, core, upstream, sumdb, ingest)
+
+    def in_memory(key: FileKey) -> Iterator[Copy]:
+        results = ingest.write_behind.get(key), None if peers is None else peers.metadata_cache.get(key)
+        yield from (Copy(result.h1, result.provider) for result in results if result is not None)
+        if (h1 := ingest.deferred_proofs.hash_of(key)) is not None:
+            yield Copy(h1)
+
+    local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
     projects = Projects(config.data, local_files, time.time, limits.store)
-    withdrawals = Withdrawals(store, ingest.write_behind, core.alarms, projects)
+    withdrawals = Withdrawals(store, local_files, core.alarms, projects)
     policy_check = PolicyCheck(
         store, upstream.client, withdrawals, ingest.prover, background, privacy=core.privacy, limits=limits.policy
     )
@@ -80,7 +91,7 @@ def build_fetch(
         private_bucket = BucketPrivateModules(
             bucket, ingest.ingester, ingest.manifests, core.signers, privacy=core.privacy, limits=limits.search
         )
-    peers, deltas = _build_peers(context, core, upstream, sumdb, ingest), None
+    deltas = None
     if config.delta_downloads:
         caches = [store.modules, *([] if ingest.module_cache is None else [ingest.module_cache.download])]
         deltas = Deltas(

@@ -73,10 +73,11 @@ class RulesReport(TypedDict):
 
 
 class DeniedVersion(TypedDict):
-    """A version whose zip is refused by the node's rules or by its upstream."""
+    """A version that the node refuses. `state` is that of its mark, which an older node omits."""
 
     module: str
     version: str
+    state: NotRequired[str]
     reason: str
 
 
@@ -202,5 +203,5 @@ class LocationsReport(TypedDict):
     here: list[Any]
     peer: list[Any]  # each item has the IDs of the peers appended
     nowhere: list[Any]
-    denied: NotRequired[list[DeniedVersion]]  # the versions of the requested zips that the node refuses
+    denied: NotRequired[list[DeniedVersion]]  # the versions of the requested files that the node refuses
     toolchain: str | None

@@ -12,15 +12,14 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.manifest import open_manifest
 from p2pmods.util.bounded_dict import BoundedDict
 from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
-    from p2pmods.fetch.fetcher import Fetcher
+    from p2pmods.fetch.cache_contents import LocalFiles
+    from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.private_module_verifier import ManifestVerifier
-    from p2pmods.store.store import Store
     from p2pmods.trust.manifest import Manifest
 
 # Rate limits, as reports per second and burst size, at three stages: reports that are parsed, valid new reports that
@@ -39,9 +38,8 @@ _MAX_SEEN: Final = 1000  # Pairs of manifests that are remembered as already rep
 class ConflictReports:
     """Handles teammates' reports of conflicting manifests."""
 
-    def __init__(self, store: Store, fetcher: Fetcher, manifests: ManifestVerifier) -> None:
-        self._store = store
-        self._fetcher = fetcher
+    def __init__(self, local_files: LocalFiles, manifests: ManifestVerifier) -> None:
+        self._local_files = local_files
         self._manifests = manifests
         self._lock = trio.Lock()  # Without it, concurrent reports could exceed the rate limits.
         self._parse_limit = PeerRateLimiter(PARSE_RATE_PER_PEER, PARSE_RATE)
@@ -60,7 +58,7 @@ class ConflictReports:
             except MalformedData:
                 return False
             pair = frozenset((signed_first.manifest, signed_second.manifest))
-            if self._has_any(module):
+            if self._manifests.read(module) is not None or self._local_files.has_version(module):
                 is_new = await self._manifests.report_conflict(signed_first, signed_second)
             else:
                 is_new = pair not in self._seen and signed_first.manifest.contradicts(signed_second.manifest)
@@ -69,10 +67,3 @@ class ConflictReports:
             self._seen[pair] = None
             self._accept_limit.allow(peer, now=now)
             return self._forward_limit.allow(peer, now=now)
-
-    def _has_any(self, module: ModuleVersion) -> bool:
-        """Return whether this node has a file of the version, or has accepted a manifest for it."""
-        if self._manifests.read(module) is not None or self._store.pinned.files_for(module):
-            return True
-        keys = [FileKey(module, kind) for kind in FileKind]
-        return any(self._store.indexed_copies(key) or self._fetcher.get_uncommitted(key) for key in keys)

@@ -56,7 +56,7 @@ class ManifestSigner:
         self._manifests = manifests
         self._key = key
         manifests.local_hash, manifests.sign = self._local_hash, self._sign
-        self.handle_conflict = ConflictReports(store, fetcher, manifests).on_report
+        self.handle_conflict = ConflictReports(fetcher.local_files, manifests).on_report
 
     async def signed_manifest(self, module: ModuleVersion) -> ManifestReply | None:
         """Return the manifest to send to a teammate, or None if there is none."""

@@ -89,7 +89,7 @@ class SharedFiles:
         if not self._policy.is_public:
             result = await self._fetcher.local_by_hash.find(key, h1)
             return None if result is None else _open_result(result)
-        if not await trio.to_thread.run_sync(self._fetcher.local_by_hash.has, key, h1):
+        if not await trio.to_thread.run_sync(self._local_files.has_usable, key, h1):
             return None
         return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
 
@@ -109,7 +109,7 @@ class SharedFiles:
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
         """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
-        return self._policy.may_ask(key.module.path) and self._fetcher.local_by_hash.has(key, h1)
+        return self._policy.may_ask(key.module.path) and self._local_files.has_usable(key, h1)
 
     async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again any files of `module` that changed on disk, and return whether there were any.

@@ -132,6 +132,20 @@ class PinnedFiles:
                 found.append(StoredFile(key, path, path.stat().st_size, "", h1, source, (Pin("go.sum"),), ""))
         return found
 
+    def remove(self, module: ModuleVersion) -> None:
+        """Delete the files of a version that has been marked, as far as the index allows.
+
+        A go.mod stays if another version has the same one.
+        """
+        with suppress(StoreError, OSError):
+            if files := self.files_for(module):
+                shared = {h1 for key, h1 in self._side_tables.all_pinned() if key.module != module}
+                for file in files:
+                    if file.h1 not in shared:
+                        fs.remove(file.path)
+                self._bytes = None
+                self._side_tables.drop_pinned(module)
+
     def is_expendable(self, path: Path) -> bool:
         """Return whether the file at `path` was marked with `mark_expendable`, or is gone."""
         try:
@@ -156,8 +170,7 @@ class PinnedFiles:
         }
 
     def _path(self, key: FileKey, h1: str) -> Path | None:
-        digest = h1_digest(h1)
-        return None if digest is None else self._directory / f"{digest.hex()}.{key.kind.value}"
+        return pinned_path(self._directory, key, h1)
 
     def _evict_to_fit(self, size: int) -> None:
         """Account for `size` new bytes, and remove the oldest files if the total exceeds the limit."""
@@ -174,6 +187,12 @@ class PinnedFiles:
 
     def _statuses(self) -> list[tuple[Path, os.stat_result]]:
         return [(path, path.lstat()) for path in self._directory.iterdir()]
+
+
+def pinned_path(directory: Path, key: FileKey, h1: str) -> Path | None:
+    """Return where the file with the hash `h1` would be pinned in `directory`, or None if the hash is invalid."""
+    digest = h1_digest(h1)
+    return None if digest is None else directory / f"{digest.hex()}.{key.kind.value}"
 
 
 def _check_or_error(key: FileKey, size: int, descriptor: int) -> CheckedFile | MalformedData | ZipRefused:

@@ -309,12 +309,11 @@ class Store:
         return not stored.evidence or evidence_strength(stored.evidence, self._core.signers) > 0
 
     def indexed_copies(self, key: FileKey) -> list[StoredFile]:
-        """Return the index rows of `key` in the store and the module cache.
+        """Return `rows_for(key)`, or nothing if the file is refused."""
+        return [] if self._core.marks.lookup(key) else self.rows_for(key)
 
-        The files are not checked, and may never have been. The result is empty for a file that has a mark.
-        """
-        if self._core.marks.lookup(key):
-            return []
+    def rows_for(self, key: FileKey) -> list[StoredFile]:
+        """Return the index rows of `key` in the store and the module cache. The files may never have been checked."""
         rows = (self._core.rows.get(key), self._core.rows.get(key, in_module_cache=True))
         return [row for row in rows if row is not None and not row.synthesized]
 
@@ -521,10 +520,7 @@ class Store:
         return self._withdrawer.lift(module, MarkState.POISONED)
 
     def acknowledge(self, alarms: Sequence[Alarm]) -> None:
-        """Mark `alarms` as acknowledged by the user, and allow their poisoned versions again.
-
-        Blocks briefly for each alarm. Raises StoreError.
-        """
+        """Mark `alarms` as acknowledged, and allow their poisoned versions again. Blocks. Raises StoreError."""
         for alarm in alarms:
             if alarm.poisoned is not None:
                 self.unpoison(alarm.poisoned)
@@ -535,7 +531,9 @@ class Store:
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Remove all files of `module` and leave a tombstone, which takes effect even if this raises StoreError."""
         self.manifests.remove(module)
-        return self._withdrawer.remove(module)
+        report = self._withdrawer.remove(module)
+        self.pinned.remove(module)
+        return report
 
     def lift_tombstone(self, module: ModuleVersion) -> bool:
         """Remove the tombstone because the user wants `module` again. Return False if there was none."""
@@ -548,6 +546,8 @@ class Store:
         even if this raises StoreError.
         """
         self._withdrawer.withdraw(Mark(module, state, FileKind.ZIP.value, reason, self._core.clock()))
+        if state is MarkState.MALWARE:
+            self.pinned.remove(module)
 
     def reinstate(self, mark: Mark) -> None:
         """Remove a mark that `withdraw` set. Blocks briefly. Raises StoreError."""
@@ -571,10 +571,7 @@ class Store:
     # Saved upstream responses
 
     def save_response(self, path: str, query: str, response: SavedResponse) -> None:
-        """Save an upstream's response to `query` (such as "list", "@latest" or "main") for `path`.
-
-        Raises StoreError.
-        """
+        """Save an upstream's response to `query` (such as "list" or "main") for `path`. Raises StoreError."""
         self._core.upstream_lists.save_response(path, query, response)
 
     def load_response(self, path: str, query: str) -> SavedResponse | None:

@@ -67,10 +67,15 @@ async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(team, 
     assert await obtainable(bob, ann) == {"unicode/utf8"}
 
 
-async def test_packages_of_a_withdrawn_module_are_evicted_and_not_downloaded_again(team, ann):
+@pytest.mark.parametrize("is_denied", [False, True])
+async def test_packages_of_a_refused_module_are_evicted_and_not_downloaded_again(team, ann, is_denied):
     bob = await team.machine("bob")
     assert (await bob.get_build())["taken"] == 3
-    withdraw(bob, LOW)
+    if is_denied:
+        rules = Rules(allow=parse_rules([HIGH.path]))
+        bob.client.node.store.set_rules(lambda: rules)
+    else:
+        withdraw(bob, LOW)
     await bob.get_build()
     assert await bob.signers(LOW.path) == []
     await bob.go("clean", "-cache")

@@ -31,8 +31,9 @@ async def test_lookups_by_version_and_by_module_agree(world, tmp_path):
             "v1.1.0": {FileKind.INFO, FileKind.ZIP},
         }
         for module in (WIDGET, other):
-            assert local_files.version_kinds(module) == local_files.kinds_by_version(WIDGET.path)[module.version]
+            held = local_files.filter_held([FileKey(module, kind) for kind in FileKind])
+            assert {key.kind for key in held} == local_files.kinds_by_version(WIDGET.path)[module.version]
         store.remove(WIDGET)
-        assert local_files.version_kinds(WIDGET) == set()
+        assert not local_files.has_version(WIDGET)
     finally:
         store.close()

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.reports.status import StatusReport
+    from p2pmods.store.store import Store
 
 
 @dataclass(frozen=True)
@@ -74,6 +75,13 @@ class StoppedNode(TypedClient):
             ) from None
 
 
+def local_files_in(store: Store, config: Config | None) -> LocalFiles:
+    """Put the rules of `config` into effect in `store`, and return the view that a node would have."""
+    rules = Rules() if config is None else Rules(config.deny, config.allow)
+    store.set_rules(lambda: rules)
+    return LocalFiles(store, ModuleCache(config.module_cache) if config and config.module_cache else None)
+
+
 @dataclass(frozen=True)
 class _DirectoryState:
     """The state that a command works on, opened on first use. `opened` closes it when the command is done."""
@@ -88,15 +96,13 @@ class _DirectoryState:
         store, config = self.opened.enter_context(opened_store(self.data)), None
         with suppress(UserError):
             config = load_settings({"data": str(self.data)}, show_notices=False)
-        rules = Rules() if config is None else Rules(config.deny, config.allow)
-        store.set_rules(lambda: rules)
-        cache = ModuleCache(config.module_cache) if config and config.module_cache else None
+        local_files = local_files_in(store, config)
         return StoreCommands(
             store,
-            LocalFiles(store, cache),
+            local_files,
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
-            in_module_cache=lambda: None if cache is None else store.module_cache_usage(),
+            in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,
             is_scanned=lambda: config is not None,
             build_status=partial(self._status, config),
         )

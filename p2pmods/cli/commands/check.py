@@ -8,10 +8,13 @@ go.sum is cached. In either case, it is not ready if it needs a version that the
 from __future__ import annotations
 
 import os
+import time
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.go.offline_proxy_server import local_proxy
@@ -24,19 +27,23 @@ from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
-from p2pmods.config.rules import Rules
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import StoreInUse, UserError, printable
 from p2pmods.gocmd.project import find_go_files
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.marks import Mark, MarkState
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.limits import StoreLimits
+from p2pmods.store.pinned import pinned_path
 from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.gocmd.project import GoFiles
+    from p2pmods.gomod.h1 import GoSum
     from p2pmods.reports.cli_json_output import CheckReport
     from p2pmods.reports.modules import DeniedVersion
 
@@ -45,6 +52,7 @@ EXIT_NOT_READY: Final = 1
 MAX_SHOWN: Final = 20  # Maximum number of missing files to print. --json lists all of them.
 MAX_GO_ERRORS: Final = 5  # Maximum number of error lines from `go` to print.
 MAX_HOLDERS: Final = 3  # Maximum number of peers named for each file.
+BUSY_POLL_INTERVAL: Final = 0.1  # Seconds between attempts to open a store that is in use.
 
 # Fragments of the `go` errors that `go mod tidy` fixes.
 _UNTIDY_ERRORS: Final = (
@@ -123,7 +131,11 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
         open_session(node, project.sums, str(files.root), project=project).end()  # List it on the dashboard.
     cache = load_settings({"data": str(data)}, show_notices=False).module_cache
     roots = [data / "modules", *([cache / "cache" / "download"] if cache else [])]
-    with scratch_directory("go") as scratch, local_proxy(roots) as (url, proxy):
+
+    def pinned(key: FileKey) -> Path | None:
+        return pinned_path(Layout(data).pinned, key, project.sums.h1(key) or "")
+
+    with scratch_directory("go") as scratch, local_proxy(roots, pinned) as (url, proxy):
         loader = GoLoader(go, url, scratch, os.environ)
         if cache is not None:
             loader.link_unpacked(cache, (module for module, has_zip in project.sums.modules if has_zip))
@@ -132,7 +144,7 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
         if not loaded.packages:
             return None
         ready = _ready_verdict(loaded, proxy.served)
-        return _with_denied(ready, _find_denied(data, ready.required, files))
+        return _with_denied(ready, _locate_files(data, ready.required, files)[2])
     missing = [key for key in proxy.missing if key.kind is not FileKind.INFO]
     if not missing:
         states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
@@ -140,35 +152,31 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
     # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
     required = _required_files(dict.fromkeys([*proxy.served, *missing, *listed_files(project.sums)]))
     states, holders, denied = _locate_files(data, required, files)
-    # A go.sum also lists zips that a build does not need, so it does not matter if those are denied.
-    needed = {*map(str, project.selected), *(str(key.module) for key in missing if key.kind is FileKind.ZIP)}
-    denied = [item for item in denied if f"{item['module']}@{item['version']}" in needed]
+    gone = set(map(str, missing)).intersection(states["here"])  # The index may list a file that was deleted by hand.
+    states["here"] = [name for name in states["here"] if name not in gone]
+    states["nowhere"] += sorted(gone)
+    # A go.sum also lists files that a build does not need, so it does not matter if those are refused.
+    needed = {*map(str, (*proxy.served, *missing)), *(f"{module}.zip" for module in project.selected)}
+    denied = [item for item in denied if not needed.isdisjoint(_refused_files(item))]
     return _with_denied(BuildVerdict(False, required, states, holders), denied)
 
 
 def _with_denied(verdict: BuildVerdict, denied: list[DeniedVersion]) -> BuildVerdict:
-    """Return `verdict`, changed to a failure if there are `denied` versions. Their zips count as `nowhere`."""
+    """Return `verdict`, changed to a failure if there are `denied` versions. Their files count as `nowhere`."""
     if not denied:
         return verdict
-    names = dict.fromkeys(_file_name([item["module"], item["version"], FileKind.ZIP]) for item in denied)
-    states = {state: [name for name in listed if name not in names] for state, listed in verdict.states.items()}
-    states["nowhere"] += names
+    refused = {name for item in denied for name in _refused_files(item)}
+    states = {state: [name for name in listed if name not in refused] for state, listed in verdict.states.items()}
+    states["nowhere"] += (name for name in map(str, verdict.required.all) if name in refused)
     return replace(verdict, builds=False, states=states, denied=tuple(denied))
 
 
-def _find_denied(data: Path, required: RequiredFiles, files: GoFiles) -> list[DeniedVersion]:
-    """Return the versions whose zips the node refuses or, if it is not running, that its rules deny."""
-    return _denied_by_rules(data, required) if find_node(data) is None else _locate_files(data, required, files)[2]
+def _state(item: DeniedVersion) -> MarkState:
+    return MarkState(item.get("state", MarkState.DENIED))
 
 
-def _denied_by_rules(data: Path, required: RequiredFiles) -> list[DeniedVersion]:
-    config = load_settings({"data": str(data)}, show_notices=False)
-    rules = Rules(config.deny, config.allow)
-    return [
-        {"module": key.module.path, "version": key.module.version, "reason": reason}
-        for key in required.all
-        if key.kind is FileKind.ZIP and (reason := rules.denial(key.module)) is not None
-    ]
+def _refused_files(item: DeniedVersion) -> list[str]:
+    return [_file_name([item["module"], item["version"], kind]) for kind in _state(item).kinds]
 
 
 def _ready_verdict(loaded: LoadResult, served: Iterable[FileKey]) -> BuildVerdict:
@@ -202,18 +210,19 @@ def _locate_files(
 
     The second result is None if no node is running. The third lists the denied versions.
     """
-    node = find_node(data)
-    if node is None:
-        here = _cached_on_disk(data, required.all)
-        names = [str(key) for key in required.all]
-        nowhere = [name for name in names if name not in here]
-        on_disk = {"here": [name for name in names if name in here], "peer": [], "nowhere": nowhere}
-        return on_disk, None, _denied_by_rules(data, required)
+    sums, deadline = files.read().sums, time.monotonic() + LIMITS.busy_timeout
+    while (node := find_node(data)) is None:
+        try:
+            return _locate_on_disk(data, required.all, sums)
+        except StoreInUse:  # Another command has opened the store, or a node is starting or stopping.
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(BUSY_POLL_INTERVAL)
     keys = [[key.module.path, key.module.version, key.kind.value] for key in required.all]
     states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
     holders: dict[str, list[str]] = {}
     denied: list[DeniedVersion] = []
-    session = open_session(node, files.read().sums, "go.sum", load_private({"data": str(data)}, os.environ))
+    session = open_session(node, sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
         for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
             batch = keys[start : start + FILES_PER_REQUEST]
@@ -225,7 +234,7 @@ def _locate_files(
             denied += response.get("denied", [])  # An older node has no rules.
     finally:
         session.end()
-    return states, holders, denied
+    return states, holders, list({(item["module"], item["version"]): item for item in denied}.values())
 
 
 def _file_name(item: Any) -> str:
@@ -233,18 +242,22 @@ def _file_name(item: Any) -> str:
     return f"{path}@{version}.{kind}"
 
 
-def _cached_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
-    """Return the names of those `keys` that are in the store of `data` or in Go's module cache."""
-    from p2pmods.cli.client.settings_and_store import opened_store
-    from p2pmods.fetch.cache_contents import LocalFiles
-    from p2pmods.store.module_cache import ModuleCache
+def _locate_on_disk(
+    data: Path, keys: Sequence[FileKey], sums: GoSum
+) -> tuple[dict[str, list[str]], None, list[DeniedVersion]]:
+    """Return what a node would answer to `_locate_files`, without its peers."""
+    from p2pmods.cli.client.stopped_node import local_files_in
+    from p2pmods.control.get_and_check import describe_refusals, refusals
+    from p2pmods.store.store import Store
 
-    cache = load_settings({"data": str(data)}, show_notices=False).module_cache
-    module_cache = None if cache is None else ModuleCache(cache)
-    if not (data / "modules").is_dir():
-        return {str(key) for key in keys if module_cache is not None and module_cache.find(key) is not None}
-    with opened_store(data) as store:
-        return set(map(str, LocalFiles(store, module_cache).filter_held(tuple(keys))))
+    config = load_settings({"data": str(data)}, show_notices=False)
+    with scratch_directory("store") as scratch:  # If no node has run yet, an empty store stands in for its own.
+        directory = data if Layout(data).modules.is_dir() else scratch / "data"
+        with closing(Store.open(directory, limits=StoreLimits())) as store:
+            local_files = local_files_in(store, config)
+            held, refused = local_files.filter_held(keys, sums.h1), refusals(local_files, keys)
+    here, nowhere = [str(key) for key in keys if key in held], [str(key) for key in keys if key not in held]
+    return {"here": here, "peer": [], "nowhere": nowhere}, None, describe_refusals(refused)
 
 
 def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[str, str]) -> list[str]:
@@ -285,7 +298,7 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
 
 
 def _denied_lines(verdict: BuildVerdict) -> list[str]:
-    """Format the verdict for a project that needs denied versions, which no download can fix."""
+    """Format the verdict for a project that needs refused versions."""
     denied, needs = verdict.denied, "may need" if verdict.fallback_reason else "needs"
     lines: list[str] = [
         FailureLine(f"Not ready to build: the project {needs} {plural(len(denied), 'denied version')}.")
@@ -294,8 +307,11 @@ def _denied_lines(verdict: BuildVerdict) -> list[str]:
     lines += table([(printable(name, 500), printable(reason, 600)) for name, reason in rows], indent="  ")
     if len(denied) > len(rows):
         lines.append(f"  … and {len(denied) - len(rows):,} more (use --json to list all)")
-    command = suggest(f"run -- go get {printable(denied[0]['module'], 500)}@latest")
-    return [*lines, f"hint: switch to an allowed version, for example with `{command}`"]
+    first = {_state(item): ModuleVersion(item["module"], item["version"]) for item in reversed(denied)}
+    for state, module in reversed(first.items()):
+        switch = f"switch to an allowed version, for example with `{suggest(f'run -- go get {module.path}@latest')}`"
+        lines.append(f"hint: {switch if state is MarkState.DENIED else Mark(module, state, '', '', 0).advice}")
+    return lines
 
 
 def _missing_text(required: RequiredFiles, missing: list[str]) -> str:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import httpx
 import trio
@@ -33,7 +33,7 @@ from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
@@ -176,7 +176,7 @@ class GetOutcome:
 
 def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
     """Download `targets` and their dependencies through the node. Return 1 if anything failed."""
-    with fetch_targets(flags, targets) as outcome:
+    with fetch_targets(flags, targets, unblocks=True) as outcome:
         compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):
             report = outcome.session.end()
@@ -235,12 +235,13 @@ def _download_compiled(outcome: GetOutcome) -> CompiledCounts:
 
 @contextlib.contextmanager
 def fetch_targets(
-    flags: Mapping[str, object], targets: list[str], *, must_prove: bool = False
+    flags: Mapping[str, object], targets: list[str], *, must_prove: bool = False, unblocks: bool = False
 ) -> Iterator[GetOutcome]:
     """Download `targets` and their dependencies, and yield the outcome while the session is still open.
 
     This waits for the files to be verified against the checksum database. If the node outlives this command, it does
-    not wait for the files that go.sum lists, unless `must_prove` is set.
+    not wait for the files that go.sum lists, unless `must_prove` is set. With `unblocks`, a target that is an exact
+    MODULE@VERSION lifts `p2pmods rm`.
     """
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
@@ -258,9 +259,10 @@ def fetch_targets(
             project=sole_project.read() if sole_project else None,
             uses_reserve=True,
         )
-        allow = lambda modules: node.post("allow", {"modules": [str(module) for module in modules]})  # noqa: E731
+        if unblocks and plan.named:  # No query has been resolved yet.
+            node.post("allow", {"modules": list(map(str, plan.named))})
         with reporting_outage(session):
-            failed = trio.run(_download, plan, session, allow)
+            failed = trio.run(_download, plan, session)
             needed, failed = prefetch_with_go(plan, failed, session)
         files = [*plan.files, *(FileKey(module, FileKind.ZIP) for module in needed)]
         if node.outlives_command and pins is not None and not must_prove:
@@ -299,13 +301,10 @@ def print_failures(
         echo_err(line)
 
 
-async def _download(
-    plan: GetPlan, session: ProxySession, allow: Callable[[list[ModuleVersion]], Any]
-) -> dict[str, str]:
+async def _download(plan: GetPlan, session: ProxySession) -> dict[str, str]:
     """Resolve the plan's queries, download its files, and return the failures by name.
 
-    Blocks from `p2pmods rm` are lifted first, because the user asked for these modules. Afterward, the requirements
-    of each module named on the command line are downloaded too.
+    Afterward, the requirements of each module named on the command line are downloaded too.
     """
     limits = httpx.Limits(max_connections=MAX_REQUESTS, max_keepalive_connections=MAX_REQUESTS)
     timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT)
@@ -315,7 +314,6 @@ async def _download(
             async with trio.open_nursery() as nursery:
                 for query in plan.queries:
                     nursery.start_soon(_add_resolved, download, query, plan)
-        await trio.to_thread.run_sync(allow, plan.modules)
         # A path on the command line may be a package. Finding its module first keeps the package's .mod and .zip out
         # of the node's list of failures.
         infos = [FileKey(module, FileKind.INFO) for module in plan.named]

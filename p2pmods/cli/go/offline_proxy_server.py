@@ -1,8 +1,9 @@
 """A module proxy on loopback that serves only files already on this machine, and records which requests failed.
 
 It reads directories that are laid out like `$GOMODCACHE/cache/download`: the store, which a running node may be
-writing to, and Go's module cache. Its responses therefore do not depend on a running node, and it never makes a
-request itself.
+writing to, and Go's module cache. It also reads the pinned files that have the project's hashes. Its responses
+therefore do not depend on a running node, and it never makes a request itself. It shows what a build needs, so it
+does not ask whether a version is refused.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from p2pmods.api.routes import BadRoute, FileRoute, parse_route
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
     from p2pmods.gomod.module import FileKey
@@ -29,14 +30,15 @@ IDLE_TIMEOUT: Final = 60.0  # Seconds after which an idle connection is closed.
 
 
 class LocalProxyFiles:
-    """Finds requested files in `roots`, in order, and records the outcome of each request.
+    """Finds requested files at their `pinned` path or else in `roots`, and records the outcome of each request.
 
     `served` and `missing` are the module files that were and were not found. `missed_lookup` is whether a version
     list, a query or a checksum database file was missing.
     """
 
-    def __init__(self, roots: Sequence[Path]) -> None:
+    def __init__(self, roots: Sequence[Path], pinned: Callable[[FileKey], Path | None]) -> None:
         self.roots = tuple(roots)
+        self._pinned = pinned
         self.served: dict[FileKey, None] = {}
         self.missing: dict[FileKey, None] = {}
         self.missed_lookup = False
@@ -50,7 +52,9 @@ class LocalProxyFiles:
         parts = path.split("/")
         if any(part in ("", ".", "..") or "\\" in part or "\0" in part for part in parts):
             return None
-        found = next((file for root in self.roots if (file := root.joinpath(*parts)).is_file()), None)
+        pinned = self._pinned(route.key) if isinstance(route, FileRoute) else None
+        candidates = (pinned, *(root.joinpath(*parts) for root in self.roots))
+        found = next((file for file in candidates if file is not None and file.is_file()), None)
         if isinstance(route, FileRoute):
             (self.missing if found is None else self.served)[route.key] = None
         elif found is None:
@@ -59,9 +63,11 @@ class LocalProxyFiles:
 
 
 @contextlib.contextmanager
-def local_proxy(roots: Sequence[Path]) -> Iterator[tuple[str, LocalProxyFiles]]:
+def local_proxy(
+    roots: Sequence[Path], pinned: Callable[[FileKey], Path | None]
+) -> Iterator[tuple[str, LocalProxyFiles]]:
     """Run the proxy during the block. Yield its URL, which contains a secret token, and the record of requests."""
-    files = LocalProxyFiles(roots)
+    files = LocalProxyFiles(roots, pinned)
     token = secrets.token_urlsafe(16)
     server = _Server(("127.0.0.1", 0), _Handler)
     server.files, server.token = files, token

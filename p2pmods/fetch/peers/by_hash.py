@@ -78,25 +78,12 @@ class LocalByHash:
                         return self._ingester.from_store(held)
             if (pinned := await self.find_pinned(key, h1)) is not None:
                 return pinned
-            path = None if self._module_cache is None else self._module_cache.find(key)
+            cache = self._module_cache
             # Check the hash that `go` recorded first, or peers could make this node read its whole module cache.
-            if path is not None and self._recorded_h1(key) in (None, h1):
+            if cache is not None and (path := cache.find(key)) is not None and cache.read_h1(key) in (None, h1):
                 found = await trio.to_thread.run_sync(self._store.pinned.verify, key, h1, path)
                 return None if found is None else self._ingester.from_store(found)
         return None
-
-    def has(self, key: FileKey, h1: str) -> bool:
-        """Return whether `find` would probably succeed, without reading a zip. Blocks briefly."""
-        with suppress(StoreError, VersionRefused):
-            self._store.check_allowed(key)
-            if self._store.pinned.has(key, h1) or any(held.h1 == h1 for held in self._store.indexed_copies(key)):
-                return True
-            return self._recorded_h1(key) == h1
-        return False
-
-    def _recorded_h1(self, key: FileKey) -> str | None:
-        """Return the hash that `go` has recorded for the file in its module cache."""
-        return None if self._module_cache is None else self._module_cache.read_h1(key)
 
     async def find_pinned(self, key: FileKey, h1: str) -> FetchResult | None:
         """Return the file pinned with this hash, unless a checksum record contradicts it. Raises StoreError."""

@@ -120,6 +120,11 @@ class SideTables:
 
         self._database.write(put)
 
+    def drop_pinned(self, module: ModuleVersion) -> None:
+        """Forget the pinned files of `module`, which must have some."""
+        sql, values = "DELETE FROM pinned WHERE path = ? AND version = ?", (module.path, module.version)
+        self._database.write(lambda connection: connection.execute(sql, values))
+
     def pinned(self, module: ModuleVersion) -> list[tuple[FileKind, str, Source]]:
         """Return the kind, h1 and source of each pinned file of `module`."""
         if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):

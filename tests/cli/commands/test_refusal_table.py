@@ -1,0 +1,296 @@
+"""The table of refusals: where a file is, why its version is refused, who asks, and whether the node is running.
+
+Each row is a module of its own, so that one node and one run of each command fill in all cells.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import pytest
+import structlog.testing
+import trio
+
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.policy.marks import MarkState
+from p2pmods.protocol.transfer.messages import MOD, GetMetadata
+from p2pmods.system import file_watch
+from p2pmods.testing import upstream_faults as faults
+from tests.cli.runner import CommandResult, p2pmods_in_process
+from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.world import Client, World, open_cluster, wait_met
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+NOTICE: Final = "The module proxy considers this module to be malicious"
+RULE: Final = '[[deny]]\nmodule = "example.org/*/denied"\nreason = "steals credentials"\n'
+REASONS: Final = {"denied": "steals credentials", "removed": "blocked with `p2pmods rm`", "malware": "as malware"}
+KINDS: Final = ("allowed", *REASONS)
+ON_DISK: Final = ("store", "modcache", "pinned")
+
+
+@pytest.fixture(autouse=True)
+def _reload_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(file_watch, "CHECK_INTERVAL", 0.0)
+
+
+def rows(*places: str, kinds: Iterable[str] = KINDS) -> list[ModuleVersion]:
+    return [ModuleVersion(f"example.org/{place}/{kind}", "v1.0.0") for place in places for kind in kinds]
+
+
+def kind_of(module: ModuleVersion) -> str:
+    return module.path.rpartition("/")[2]
+
+
+def assert_cells(modules: Iterable[ModuleVersion], errors: dict[ModuleVersion, str]) -> None:
+    """Assert that each refused version has an error with its own reason, and that no other version has one."""
+
+    def cell(error: str | None) -> str:
+        return "allowed" if error is None else next((kind for kind in REASONS if REASONS[kind] in error), error)
+
+    assert {module: cell(errors.get(module)) for module in modules} == {module: kind_of(module) for module in modules}
+
+
+def refuse(world: World, node: Client, modules: Iterable[ModuleVersion]) -> None:
+    """Refuse each version for its reason, without making the node write the files that it has only in memory."""
+    (node.node.config.data / "config.toml").write_text(RULE)
+    for module in modules:
+        if kind_of(module) == "removed":
+            node.node.store.remove(module)
+        elif kind_of(module) == "malware":
+            world.upstream.fault(f"{module.path}/@v/{module.version}", faults.status(403, NOTICE))
+            node.node.store.withdraw(module, MarkState.MALWARE, NOTICE)
+
+
+async def http_errors(
+    world: World, node: Client, modules: list[ModuleVersion], kind: str = "zip"
+) -> dict[ModuleVersion, str]:
+    """Request one file of each version as a command with their go.sum lines does, and return the errors."""
+    get = await command(node, "".join(go_sum(world, module) for module in modules))
+    responses = {module: await get(module, kind) for module in modules}
+    return {module: response.text for module, response in responses.items() if response.status_code != 200}
+
+
+@dataclass
+class Machine:
+    """A user whose node is `world.node()`."""
+
+    world: World
+
+    @property
+    def module_cache(self) -> Path:
+        return self.world.directory / "modcache"
+
+    @property
+    def drive(self) -> Path:
+        """The directory from which the pinned versions are imported."""
+        return self.world.directory / "drive" / "cache" / "download"
+
+    @property
+    def env(self) -> dict[str, str]:
+        return {
+            "P2PMODS_DATA": str(self.world.directory / "node"),
+            "P2PMODS_UPSTREAM": self.world.upstream.url,
+            "P2PMODS_MESH": "off",
+            "GOMODCACHE": str(self.module_cache),
+            "GOSUMDB": self.world.log.verifier_key,
+            "GONOSUMDB": "example.org/pinned",
+            "GOFLAGS": "-modcacherw",
+            "GOTOOLCHAIN": "local",
+            "GOPROXY": "off",
+            "GOENV": "off",
+        }
+
+    async def start(self, stack: AsyncExitStack) -> Client:
+        """Start the node, and put the versions of `ON_DISK` in their places."""
+        for module in rows(*ON_DISK):
+            self.world.publish(module, recorded="pinned" not in module.path)
+        for directory, place in ((self.module_cache, "modcache"), (self.world.directory / "drive", "pinned")):
+            for module in rows(place):
+                fill_module_cache(self.world, directory, module)
+                self.world.upstream.remove(module)
+        settings = {"module_cache": str(self.module_cache), "private": None}
+        node = await stack.enter_async_context(self.world.node(environ=self.env, **settings))
+        assert await http_errors(self.world, node, rows("store")) == {}
+        assert await http_errors(self.world, node, rows("store"), "mod") == {}
+        assert (await self.run("import", self.drive)).status == 0
+        assert all(map(node.node.store.pinned.files_for, rows("pinned")))
+        return node
+
+    def project(self, modules: list[ModuleVersion]) -> Path:
+        directory = self.world.directory / "project"
+        directory.mkdir(exist_ok=True)
+        requires = "".join(f"require {module.path} {module.version}\n" for module in modules)
+        (directory / "go.mod").write_text(f"module app\n\ngo 1.21\n{requires}")
+        (directory / "go.sum").write_text("".join(go_sum(self.world, module) for module in modules))
+        (directory / "app.go").write_text("package app\n" + "".join(f'import _ "{m.path}"\n' for m in modules))
+        return directory
+
+    async def run(self, *arguments: str | Path, **env: str) -> CommandResult:
+        with structlog.testing.capture_logs():  # The node would log to the command's standard output.
+            return await trio.to_thread.run_sync(lambda: p2pmods_in_process(*arguments, env=self.env | env))
+
+    async def check(self, modules: list[ModuleVersion], **env: str) -> dict[ModuleVersion, str]:
+        done = await self.run("check", self.project(modules), "--json", **env)
+        report = json.loads(done.out)
+        errors = {ModuleVersion(item["module"], item["version"]): item["reason"] for item in report["denied"]}
+        assert done.status == bool(errors), report
+        assert {name.rpartition(".")[0] for name in report["nowhere"]} == set(map(str, errors))
+        return errors
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("go_command")
+@pytest.mark.parametrize("state", ["running", "stopped"])
+async def test_commands_refuse_a_version_wherever_it_is(world: World, state: str) -> None:
+    machine, modules, drive = Machine(world), rows(*ON_DISK), world.directory / "export"
+    drive.mkdir()
+    async with AsyncExitStack() as stack:
+        node = await machine.start(stack)
+        refuse(world, node, rows(*ON_DISK, kinds=["malware"]))
+        if state == "stopped":
+            await stack.aclose()
+        assert (await machine.run("rm", *map(str, rows(*ON_DISK, kinds=["removed"])))).status == 0
+        assert len(list((world.directory / "node" / "pinned").iterdir())) == 4, "only allowed and denied are left"
+
+        done = await machine.run("get", machine.project(modules), "--json")
+        failed = {item["name"]: item["reason"] for item in json.loads(done.out)["failed"]}
+        assert done.status == 1
+        assert_cells(modules, {m: reason for m in modules for name, reason in failed.items() if str(m) in name})
+
+        done = await machine.run("export", drive, machine.project(modules), str(rows("store", kinds=["removed"])[0]))
+        entries = done.err.split("p2pmods: cannot export ")[1:]
+        assert done.status == 1
+        assert_cells(modules, {m: entry for m in modules for entry in entries if entry.startswith(str(m))})
+        for module in modules:
+            exported = {kind.value for kind in FileKind if (drive / FileKey(module, kind).url_path).exists()}
+            assert exported == {"allowed": {"info", "mod", "zip"}, "denied": {"info", "mod"}}.get(
+                kind_of(module), set()
+            )
+
+        await machine.run("import", "--trust-private", machine.drive)
+        assert_cells(modules, await machine.check(modules))  # No command so far has lifted anything.
+        assert_cells(modules, await machine.check(modules, PATH=""))
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("go_command")
+@pytest.mark.parametrize("state", ["running", "stopped"])
+async def test_check_refuses_a_version_although_no_file_is_missing(world: World, state: str) -> None:
+    machine = Machine(world)
+    async with AsyncExitStack() as stack:
+        refuse(world, await machine.start(stack), rows(*ON_DISK))
+        if state == "stopped":
+            await stack.aclose()
+        assert await machine.check(rows(*ON_DISK, kinds=["allowed"])) == {}
+        assert_cells(rows("modcache"), await machine.check(rows("modcache")))
+        text = (await machine.run("check", machine.project(rows("modcache")))).out
+        assert all(reason in text for reason in REASONS.values())
+        assert f"get {rows('modcache', kinds=['removed'])[0]}`" in text
+
+
+async def test_only_get_of_the_exact_version_lifts_rm(world: World) -> None:
+    machine, [module] = Machine(world), rows("store", kinds=["removed"])
+    async with AsyncExitStack() as stack:
+        node = await machine.start(stack)
+        refuse(world, node, [module])
+        world.publish(ModuleVersion("example.org/store", "v1.0.0"))  # It must not stand in for its nested module.
+        project = machine.project([module])
+        queries = (module.path + suffix for suffix in ("", "@v1", "/pkg", "/pkg@v1.0.0"))
+        for target in (project / "go.mod", project / "go.sum", *queries):
+            done = await machine.run("get", target, PATH="")
+            assert (done.status, REASONS["removed"] in done.err) == (1, True), (target, done.err)
+        assert REASONS["removed"] in (await machine.run("export", world.directory, str(module), PATH="")).err
+        assert (await machine.run("get", str(module), PATH="")).status == 0
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+async def test_lists_and_queries_leave_out_refused_versions(world: World, is_offline: bool) -> None:
+    only, newest = rows("only"), rows("newest")
+    older = [ModuleVersion(module.path, "v0.9.0") for module in newest]
+    for module in (*older, *newest, *only):
+        world.publish(module)
+    async with world.node() as node:
+        for kind in ("info", "mod", "zip"):
+            assert await http_errors(world, node, [*older, *newest, *only], kind) == {}
+        await node.wait_proven()
+        refuse(world, node, [*only, *newest])
+        (node.node.config.data / "config.toml").write_text(f'{RULE}versions = "v1.0.0"\n')
+        prefix = "/cached-only" * is_offline
+        for query in ("@v/list", "@latest"):
+            responses = {module: await node.get(f"{prefix}/{module.path}/{query}") for module in (*only, *newest)}
+            assert_cells(only, {m: responses[m].text for m in only if responses[m].status_code == 403})
+            for module in newest:
+                assert ("v1.0.0" if kind_of(module) == "allowed" else "v0.9.0") in responses[module].text
+                assert ("v1.0.0" in responses[module].text) is (kind_of(module) == "allowed")
+
+
+async def test_no_refused_file_passes_between_peers(world: World) -> None:
+    sent, received = rows("store", "modcache"), rows("peer")
+    for module in (*sent, *received):
+        world.publish(module)
+    for module in rows("modcache"):
+        fill_module_cache(world, world.directory / "modcache", module)
+    async with open_cluster(world) as cluster:
+        ann = await cluster.start("ann", module_cache=str(world.directory / "modcache"))
+        assert await http_errors(world, ann, rows("store", "peer")) == {}
+        await ann.wait_proven()
+        refuse(world, ann, sent)
+        (ann.node.config.data / "config.toml").write_text(RULE.replace("*", "store") + RULE.replace("*", "modcache"))
+        for module in (*sent, *received):
+            world.upstream.remove(module)
+        bob = await cluster.start("bob", ann, offline=True)
+        await wait_met(ann, bob)
+        assert set(sent) - set(await http_errors(world, bob, sent)) == set(
+            rows("store", "modcache", kinds=["allowed"])
+        )
+        refuse(world, bob, received)
+        assert_cells(received, await http_errors(world, bob, received))
+
+
+@pytest.mark.usefixtures("no_prefetch")
+async def test_files_that_are_only_in_memory_or_in_the_bucket_are_refused(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    modules = rows("queue", "deferred", "bucket")
+    for module in modules:
+        world.publish(module)
+    for module in rows("deferred", "bucket"):
+        fill_module_cache(world, world.directory / "bucket", module)
+    bucket = world.directory / "bucket" / "cache" / "download"
+    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)  # Nothing is written.
+    async with world.node(bucket=bucket.as_uri()) as node:
+        get = await command(node, "".join(go_sum(world, module) for module in modules))
+        sources = [(await get(module, "zip")).headers["p2pmods-source"] for module in rows("queue", "deferred")]
+        assert sources == ["upstream"] * len(KINDS) + ["bucket"] * len(KINDS)
+        assert not node.node.store.filter_stored(FileKey(module, FileKind.ZIP) for module in modules)
+        refuse(world, node, modules)
+        responses = {module: await get(module, "zip") for module in modules}
+        assert_cells(modules, {m: response.text for m, response in responses.items() if response.status_code != 200})
+        await node.wait_proven()
+        assert {file.key.module for page in node.node.store.pages() for file in page} == set(
+            rows("queue", "deferred", "bucket", kinds=["allowed"])
+        )
+
+
+async def test_metadata_that_was_fetched_for_a_peer_is_refused(world: World) -> None:
+    modules = rows("metadata")
+    for module in modules:
+        world.publish(module)
+    async with open_cluster(world) as cluster:
+        ann = await cluster.start("ann")
+        assert ann.node.mesh is not None
+        files = ann.node.mesh.context.peer_files
+        requests = {module: GetMetadata(module.path, module.version, MOD, False, 0, 0) for module in modules}
+        assert all([await files.fetch_metadata(request) for request in requests.values()])
+        refuse(world, ann, modules)
+        expected = rows("metadata", kinds=["allowed", "denied"])
+        assert [module for module in modules if files.cached_metadata(requests[module])] == expected
+        assert [module for module in modules if await files.fetch_metadata(requests[module])] == expected
+        assert set(await http_errors(world, ann, modules, "mod")) == set(modules) - set(expected)
