@@ -20,6 +20,7 @@ from p2pmods.gocmd.run_go import find_go
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.util.bounded_dict import BoundedDict
+from tests.clocks import IdleClock
 from tests.world import World, limits_of, open_world
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ SIMULATED: Final = (
     "test_takeovers.py",
 )  # These run on the virtual network, and are too slow for the `quick` marker.
 QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
+SHORT_TIMEOUTS: Final = ("httpd", "mesh", "sumdb_client", "upstream")  # These set limits without the `limits` marker.
 
 
 @pytest.fixture
@@ -71,6 +73,13 @@ def _isolate_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     )
     yield
     structlog.reset_defaults()
+
+
+@pytest.fixture(autouse=True)
+def _use_idle_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the tests that shorten timeouts on an `IdleClock`, unless they ask for a mock clock."""
+    if request.node.get_closest_marker("limits") or request.path.relative_to(TESTS).parts[0] in SHORT_TIMEOUTS:
+        monkeypatch.setattr("trio._core._run.SystemClock", IdleClock)  # pytest-trio has no default for the clock
 
 
 @pytest.fixture(autouse=True)

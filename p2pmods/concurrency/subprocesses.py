@@ -77,7 +77,7 @@ async def run_bounded(
         with timeout_unless_client_waits(timeout) as scope:
             await _communicate(process, stdin, outputs, max_output)
         if scope.cancelled_caught:
-            raise LimitExceeded(f"timed out after {timeout:.0f} s")
+            raise LimitExceeded(f"timed out after {timeout:g} s")
     finally:
         with trio.CancelScope(shield=True):
             if process.returncode is None or not allow_daemons:

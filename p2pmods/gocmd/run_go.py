@@ -103,7 +103,7 @@ def run_go(go: Path, arguments: Sequence[str], environ: Mapping[str, str], *, ti
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise UserError(f"`{shown}` ({go}) timed out after {timeout:.0f} s") from error
+        raise UserError(f"`{shown}` ({go}) timed out after {timeout:g} s") from error
     except OSError as error:
         raise UserError(f"cannot run {go}: {error.strerror or error}") from error
     if process.returncode != 0:

@@ -163,7 +163,7 @@ class LogSources:
             timeout_unless_client_waits(self._limits.upstream_timeout),
         ):
             return await attempt(self._upstream)
-        raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream_timeout:.0f} seconds")
+        raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream_timeout:g} seconds")
 
     async def with_peer(
         self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]], bundle: RecordBundle | None = None
@@ -178,7 +178,7 @@ class LogSources:
             with trio.fail_after(self._limits.peer_timeout):
                 return await attempt(source)
         except trio.TooSlowError:
-            raise Unavailable(node_id, f"lookup timed out after {self._limits.peer_timeout:.0f} seconds") from None
+            raise Unavailable(node_id, f"lookup timed out after {self._limits.peer_timeout:g} seconds") from None
         except SumdbSecurityError:
             raise
         except (SumdbError, MalformedData) as error:

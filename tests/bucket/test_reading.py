@@ -190,9 +190,10 @@ def fill_fake(s3, world, module: ModuleVersion = WIDGET, text: bytes = b"package
         s3.files[f"/modules/{quote(key)}"] = data
 
 
-async def test_a_private_path_is_never_sent_to_the_bucket(world, s3):
+@pytest.mark.parametrize("settings", [{}, {"no_sumdb": ""}])
+async def test_a_private_path_is_never_sent_to_the_bucket(world, s3, settings):
     fill_fake(s3, world)
-    async with world.node(bucket="s3://modules", private="example.org/acme", offline=True) as client:
+    async with world.node(bucket="s3://modules", private="example.org/acme", offline=True, **settings) as client:
         for what in (INFO, MOD, ZIP, f"/{WIDGET.path}/@v/list", f"/sumdb/{world.log.name}/lookup/{WIDGET}"):
             assert (await client.get(what)).status_code != 200
     assert not [path for path in s3.requests if "acme" in path]
@@ -308,6 +309,7 @@ async def test_a_tampered_zip_in_a_burst_reaches_only_a_command_that_asks_for_it
     go_sum = f"{WIDGET.path} {WIDGET.version} {zip_h1(WIDGET, evil)}\n" if is_go_sum_tampered else honest
     async with world.node(bucket="s3://modules") as client:
         assert (await zip_for_go_sum(client, go_sum)).content == (evil if is_go_sum_tampered else world.zips[WIDGET])
+        assert (await zip_for_go_sum(client, honest)).content == world.zips[WIDGET]
         assert (await client.get(ZIP)).content == world.zips[WIDGET]
     async with world.node(offline=True) as client:
         assert (await zip_for_go_sum(client, honest)).content == world.zips[WIDGET]

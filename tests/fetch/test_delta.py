@@ -20,6 +20,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, make_module_zip
 from p2pmods.testing.upstream import FIRST_BYTE, FakeUpstream
 from p2pmods.upstream.limits import UpstreamLimits
+from tests.mesh.transfer.test_malicious_providers import deflate_incomplete_codes
 from tests.polling import wait_until
 from tests.world import WIDGET, open_cluster, wait_met, zip_h1
 
@@ -214,11 +215,14 @@ async def test_a_damaged_base(upgrade: Upgrade, damage: Callable[[bytes], bytes]
 
 
 async def test_a_base_whose_deflate_stream_go_would_reject_is_not_used(upgrade: Upgrade) -> None:
-    # Both streams hold "uuu" in 40 bytes. The first has an incomplete Huffman code, which fast inflaters accept.
-    incomplete = bytes.fromhex("0d000104000004") + bytes(14) + b"\x04" + bytes(15) + bytes.fromhex("200080")
-    valid = b"\0\0\0\xff\xff" * 7 + bytes.fromhex("2b2d2d0500")
-    upgrade.cache(craft_zip(entries(WIDGET, {"u": b"uuu"}, raw=incomplete) + entries(WIDGET, OLD_FILES)))
-    upgrade.publish(craft_zip(entries(NEW, {"u": b"uuu"}, raw=valid) + entries(NEW, NEW_FILES)))
+    # Both streams hold the same text in as many bytes. Only the fast inflaters accept the first.
+    text = b"u" * 11
+    incomplete = deflate_incomplete_codes(text)
+    empty_blocks, rest = divmod(len(incomplete) - len(text) - 5, 5)
+    valid = b"\0\0\0\xff\xff" * empty_blocks + b"\1\x0b\0\xf4\xff" + text
+    assert rest == 0
+    upgrade.cache(craft_zip(entries(WIDGET, {"u": text}, raw=incomplete) + entries(WIDGET, OLD_FILES)))
+    upgrade.publish(craft_zip(entries(NEW, {"u": text}, raw=valid) + entries(NEW, NEW_FILES)))
     await upgrade.run()
     assert (len(upgrade.requests), upgrade.plain_downloads) == (4, 1)
 

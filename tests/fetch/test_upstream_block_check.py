@@ -406,6 +406,16 @@ async def test_no_probe_is_sent_for_a_private_module_or_offline(world, reason):
     assert world.upstream.probes == []
 
 
+@pytest.mark.parametrize("is_corporate", [True, False])
+async def test_a_private_module_is_probed_only_at_a_corporate_proxy(world, is_corporate):
+    world.publish()
+    if is_corporate:
+        world.internet.clear()
+    async with world.node(private=WIDGET.path, no_proxy="") as node:
+        await node.node.fetcher._policy_check.refresh(ZIP)  # as for a zip that a teammate sends
+    assert bool(world.upstream.probes) == is_corporate
+
+
 async def test_a_zip_that_was_published_here_is_not_probed(world):
     world.publish()
     async with world.node() as node:

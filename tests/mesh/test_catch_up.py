@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -18,6 +19,7 @@ from p2pmods.mesh.roster import (
     roster_path,
     write_roster,
 )
+from p2pmods.node.catch_up import CatchUpServer
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
@@ -118,6 +120,35 @@ async def test_member_that_only_a_teammate_knows_catches_up_from_that_teammate(c
     await rotate(ann)
     await cluster.stop(ann)
     await wait_caught_up(await start(cluster, "cat"), bob)
+
+
+async def test_revoked_member_cannot_add_members_to_the_roster(world: World, cluster: Cluster) -> None:
+    ann, bob, eve = await start_team(world, cluster)
+    accomplice = NODES[0]
+    eve.node.swarms.rotation._team(team_mesh(eve).swarm).roster.seen(accomplice, "", (), now=time.time())
+    report = await ann.control("POST", "rotate/office", {"without": [eve.node_id]})
+    assert (report["told"], report["offline"]) == ({bob.node_id: None}, [])
+    assert accomplice not in ann.node.swarms.rotation._team(team_mesh(ann).swarm).roster.members
+
+
+async def test_member_that_is_revoked_while_it_connects_gets_no_secret(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ann, bob, eve = await start_team(world, cluster)
+    await cluster.stop(bob)
+    await cluster.stop(eve)
+    await rotate(ann)
+    offer, offered = CatchUpServer._offer, trio.Event()
+
+    async def revoke_and_offer(server: CatchUpServer, node: str) -> None:
+        del server._roster.members[node]  # as a rotation does
+        await offer(server, node)
+        offered.set()
+
+    monkeypatch.setattr(CatchUpServer, "_offer", revoke_and_offer)
+    eve = await start(cluster, "eve")
+    await wait_until(offered.is_set)
+    assert saved_team(eve).secret == OFFICE.secret
 
 
 async def test_member_from_the_swarm_setting_catches_up_and_keeps_the_secret(cluster: Cluster) -> None:

@@ -42,8 +42,8 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from p2pmods.protocol.identity.key import node_id
-from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.identity.key import node_id, public_bytes
+from p2pmods.protocol.identity.records import DIRECTOR, SESSION_SIZE, Endpoint, NodeRecord, SignedRecord, sign_record
 from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, LegacyListDirectors
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
@@ -635,11 +635,22 @@ async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
     assert not scene.mesh.directory.server._pending
 
 
+def signed_record(flags: int) -> SignedRecord:
+    key = Ed25519PrivateKey.generate()
+    return sign_record(NodeRecord(public_bytes(key), bytes(SESSION_SIZE), 1, (Endpoint("127.0.0.1", 9),), flags), key)
+
+
 async def test_invalid_director_records_are_ignored(scene: Scene) -> None:
     """A list of directors consists of signed records, and anything else is ignored."""
-    named = (b"", b"\xc1", bytes(600), scene.mesh.directory.advertiser.record, scene.eve.record)
+    valid, leaf, forged = (signed_record(flags) for flags in (DIRECTOR, 0, DIRECTOR))
+    bad_signature = forged.raw[:-1] + bytes([forged.raw[-1] ^ 1])
+    named = (b"", b"\xc1", bytes(600), leaf.raw, bad_signature, valid.raw, scene.eve.record)
     scene.eve.handlers[LegacyListDirectors] = replying(Directors(named))
     await scene.ask_for_directors_again()
+    reader = scene.mesh.roles.machine._contacts[scene.eve.node_id].reader
+    await wait_until(lambda: reader.list.has(valid.record.node_id))
+    assert not reader.list.has(leaf.record.node_id)
+    assert not reader.list.has(forged.record.node_id)
     await scene.check_served_from_upstream(scene.next_version())
 
 

@@ -1,4 +1,4 @@
-"""Fixtures: a fake upstream on loopback that serves one module, and a client with short timeouts."""
+"""Fixtures: a fake upstream on loopback that serves one module, and a client that retries quickly."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
-from tests.upstream.world import QUICK, WIDGET, ZIP
+from tests.upstream.world import IMPATIENT, QUICK, WIDGET, ZIP
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -32,5 +32,12 @@ def reachability() -> HostReachability:
 @pytest.fixture
 async def client(reachability: HostReachability) -> AsyncIterator[ProxyClient]:
     client = ProxyClient(reachability, limits=QUICK, environ={}, netrc={}, random_fraction=random.Random(1).random)
+    yield client
+    client.close()
+
+
+@pytest.fixture
+async def impatient_client(reachability: HostReachability) -> AsyncIterator[ProxyClient]:
+    client = ProxyClient(reachability, limits=IMPATIENT, environ={}, netrc={})
     yield client
     client.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from p2pmods.gomod.goproxy import parse_goproxy
@@ -16,17 +17,10 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.vcs.client import VersionControl
 
-# Very short timeouts, so that the tests of slow upstreams finish quickly.
-QUICK = UpstreamLimits(
-    connect_timeout=5.0,
-    response_timeout=0.3,
-    read_timeout=0.1,
-    rate_window=0.1,
-    metadata_total_timeout=5.0,
-    zip_total_timeout=5.0,
-    retry_delay=0.001,
-    max_retry_after=0.05,
-)
+# Quick retries, and the usual timeouts.
+QUICK = UpstreamLimits(retry_delay=0.001, max_retry_after=0.05)
+# For the tests whose subject is one of these timeouts.
+IMPATIENT = replace(QUICK, response_timeout=0.3, read_timeout=0.1, rate_window=0.1)
 WIDGET = ModuleVersion("example.com/Widget", "v1.2.3")
 INFO, MOD, ZIP_KEY = (FileKey(WIDGET, kind) for kind in FileKind)
 # Not a valid zip, but it starts like one, which is all that the upstream client checks.

@@ -281,10 +281,10 @@ async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: 
 
 
 async def test_timeout_of_a_peer_request_does_not_mark_the_upstream_unreachable(
-    fake: FakeUpstream, client: ProxyClient
+    fake: FakeUpstream, impatient_client: ProxyClient
 ) -> None:
     fake.fault("/", faults.hang(), times=1)
-    upstreams = upstream(fake.url, client)
+    upstreams = upstream(fake.url, impatient_client)
     with pytest.raises(Unavailable, match="timed out"):
         await upstreams.fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert upstreams.statistics().state == "online"

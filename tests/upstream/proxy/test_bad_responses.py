@@ -132,10 +132,10 @@ async def test_body_longer_than_content_length_is_truncated(fake: FakeUpstream, 
     "fault", [faults.reset(), faults.reset(200_000), faults.truncated(200_000), faults.stall(99)]
 )
 async def test_interrupted_download_is_completed(
-    fake: FakeUpstream, client: ProxyClient, fault: faults.Fault
+    fake: FakeUpstream, impatient_client: ProxyClient, fault: faults.Fault
 ) -> None:
     fake.fault(".zip", fault, times=1)
-    assert await fetch(fake, client) == ZIP
+    assert await fetch(fake, impatient_client) == ZIP
 
 
 async def test_interrupted_zip_resumes_with_a_range_request(fake: FakeUpstream, client: ProxyClient) -> None:
@@ -287,9 +287,9 @@ async def test_oversized_content_length_is_refused_without_reading_the_body(
     assert "exceeds the limit of 524288000 bytes" in error.reason
 
 
-async def test_body_below_the_minimum_rate_is_aborted(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_body_below_the_minimum_rate_is_aborted(fake: FakeUpstream, impatient_client: ProxyClient) -> None:
     fake.fault(".zip", faults.trickle(1, every=0.01))
-    error = await failure(fake, client)
+    error = await failure(fake, impatient_client)
     assert isinstance(error, Unavailable)
     assert "slower than 4 KiB/s" in error.reason
 
@@ -300,16 +300,16 @@ async def test_slow_body_above_the_minimum_rate_succeeds(fake: FakeUpstream, cli
 
 
 @pytest.mark.parametrize("bytes_sent", [0, 1000])
-async def test_stalled_body_times_out(fake: FakeUpstream, client: ProxyClient, bytes_sent: int) -> None:
+async def test_stalled_body_times_out(fake: FakeUpstream, impatient_client: ProxyClient, bytes_sent: int) -> None:
     fake.fault(".zip", faults.stall(bytes_sent))
-    error = await failure(fake, client)
+    error = await failure(fake, impatient_client)
     assert isinstance(error, Unavailable)
-    assert "timed out: no data for" in error.reason
+    assert "timed out: no data for 0.1 s" in error.reason
 
 
-async def test_missing_response_times_out(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_missing_response_times_out(fake: FakeUpstream, impatient_client: ProxyClient) -> None:
     fake.fault(".zip", faults.hang())
-    error = await failure(fake, client)
+    error = await failure(fake, impatient_client)
     assert isinstance(error, Unreachable)
     assert "waiting for a response" in error.reason
     assert len(fake.requests) == 1

@@ -52,15 +52,17 @@ async def test_sequential_requests_share_one_connection(fake: FakeUpstream, clie
     assert fake.connections == 1
 
 
-async def test_abandoned_request_does_not_affect_later_ones(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_abandoned_request_does_not_affect_later_ones(
+    fake: FakeUpstream, impatient_client: ProxyClient
+) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     fake.fault("v2.0.0", faults.hang())
-    assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
+    assert await impatient_client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     with pytest.raises(Unreachable, match="timed out"):
-        await client.get(fake.url, "x/@v/v2.0.0.mod", ResourceKind.MOD)
-    client.reachability.network_changed()
+        await impatient_client.get(fake.url, "x/@v/v2.0.0.mod", ResourceKind.MOD)
+    impatient_client.reachability.network_changed()
     for _ in range(3):
-        assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
+        assert await impatient_client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     assert fake.connections == 2  # the abandoned connection is not reused
 
 
@@ -120,18 +122,23 @@ async def test_refused_address_is_skipped(fake: FakeUpstream) -> None:
 
 
 async def test_black_holed_address_costs_only_a_head_start(
-    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
+    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     real = trio.open_tcp_stream
 
+    started: dict[str, float] = {}
+
     async def hang(host: str, port: int) -> trio.SocketStream:
+        started[host] = trio.current_time()
         if host == "2001:db8::1":
             await trio.sleep_forever()
         return await real(host, port)
 
     monkeypatch.setattr(trio, "open_tcp_stream", hang)
-    stream = await dial(("2001:db8::1", "127.0.0.1"), fake.port)
-    await stream.aclose()
+    autojump_clock.autojump_threshold = 0.05
+    async with await dial(("2001:db8::1", "127.0.0.1"), fake.port) as stream:
+        assert stream.socket.getpeername() == ("127.0.0.1", fake.port)
+    assert started["127.0.0.1"] - started["2001:db8::1"] == pytest.approx(0.25)  # as RFC 8305 recommends
 
 
 async def test_dial_reports_the_error_if_all_addresses_fail() -> None:

@@ -1,0 +1,36 @@
+"""A clock that keeps a test's short timeouts from expiring just because the machine is busy."""
+
+from __future__ import annotations
+
+import time
+
+import trio
+
+BUSY_RATE = 0.05  # Not zero, so that a deadline still ends a task that never waits.
+
+
+class IdleClock(trio.abc.Clock, trio.abc.Instrument):
+    """Runs at normal speed while the event loop has nothing to do, and nearly stops while it works.
+
+    With a real clock, a timeout of 0.1 s also expires when parsing a response takes that long, or when the process
+    gets no CPU time. With this one, it expires only if the test really waits.
+    """
+
+    def __init__(self) -> None:
+        self._now = self._measured_at = time.perf_counter()
+
+    def start_clock(self) -> None:
+        trio.lowlevel.add_instrument(self)
+
+    def current_time(self) -> float:
+        return self._now + (time.perf_counter() - self._measured_at) * BUSY_RATE
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self.current_time()
+
+    def before_io_wait(self, timeout: float) -> None:
+        self._now, self._measured_at = self.current_time(), time.perf_counter()
+
+    def after_io_wait(self, timeout: float) -> None:
+        waited = min(time.perf_counter() - self._measured_at, timeout)
+        self._now, self._measured_at = self.current_time() + waited * (1 - BUSY_RATE), time.perf_counter()
