@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+from p2pmods.config.privacy import Route
+from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.patterns import Patterns
 
 
 class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 
-    def __init__(self, patterns: str = "") -> None:
+    state = ()
+
+    def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
+        self._steps = parse_goproxy(goproxy)
         self.private = Patterns(patterns)
 
     def may_tell_peers(self, path: str) -> bool:
         return not self.private.matches(path)
 
     may_ask_proxy = may_ask_sumdb = may_tell_peers
+
+    def upstream(self):
+        return self._steps
+
+    def route(self, path: str) -> Route:
+        return Route(self._steps, self.may_ask_proxy(path))

@@ -74,7 +74,7 @@ _PRIVATE_SCOPE_HINT: Final = (
 
 
 class PublicModulesApi:
-    """The handler for all requests of public-only clients. `has_proxy` says whether `upstream` lists a proxy."""
+    """The handler for all requests of public-only clients."""
 
     def __init__(
         self,
@@ -87,7 +87,6 @@ class PublicModulesApi:
         failures: RecentFailures,
         upstream: Upstream,
         *,
-        has_proxy: bool,
         privacy: Privacy,
     ) -> None:
         self._module_proxy = module_proxy
@@ -98,7 +97,6 @@ class PublicModulesApi:
         self._prover = prover
         self._failures = failures
         self._upstream = upstream
-        self._has_proxy = has_proxy
         self._privacy = privacy
         self._has_no_sumdb = sumdb.statistics().state == "off"
         # Prefetch plans and their expiry, by whether their clients are anonymous. A prefetch has the rights of the
@@ -135,7 +133,8 @@ class PublicModulesApi:
                         return _not_found(access)
                     return await self._sumdb_api.respond(route, access, cached_only=cached_only)
                 case _:
-                    with version_control(is_allowed=access.token_name is not None and not self._has_proxy):
+                    has_proxy = any(step.kind == "url" for step in self._upstream.steps)
+                    with version_control(is_allowed=access.token_name is not None and not has_proxy):
                         return await self._versions(route, access, cached_only)
         except (FetchFailed, StoreError) as error:
             return await self._failure(route, access, error, cached_only)

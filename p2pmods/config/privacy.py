@@ -5,14 +5,15 @@ on its startup settings for this: the user can run `go env -w` at any time, and 
 GOPRIVATE. `Privacy` therefore combines four sources:
 
 - The node's settings `private`, `no_proxy` and `no_sumdb`.
-- Go's settings, for the lists that the node's settings leave unset. Changes take effect immediately.
+- Go's settings, for the lists that the node's settings leave unset. Changes take effect immediately, and
+  together with the upstream that the same reading of GOPROXY names; see `go_upstream.py`.
 - The patterns of the node's teams. These paths are private, but visible to the team that shares them.
 - The environment of each client command.
 
 A path that is private in a command's environment stays private after the command exits, and across restarts. Its
 files are in the store or in Go's module cache by then, and background work such as fetching proofs must not reveal
 its name. It counts as public, until the next restart, only once it is requested while no running command treats it as
-private.
+private. A later GONOPROXY that leaves it out lets it reach the proxies again, but no one else.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
@@ -23,24 +24,29 @@ import json
 import threading
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 
+from p2pmods.config.go_upstream import GoUpstream
+from p2pmods.config.pattern_normalization import EMPTY_VALUES
 from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, go_env_problems, lists_from_go_env
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.problems import Problem
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.config.go_upstream import Steps, UpstreamChoice
     from p2pmods.config.settings import Config
-    from p2pmods.config.values import SwarmSetting
-    from p2pmods.gocmd.settings import GoSettings
+    from p2pmods.config.values import Address, SwarmSetting
+    from p2pmods.gocmd.settings import GoSettings, GoValues
     from p2pmods.gomod.patterns import PathMatcher
     from p2pmods.reports.status import PrivacyReport
 
@@ -64,6 +70,26 @@ _IS_LISTED: Final[Mapping[tuple[bool, bool], Mapping[str, bool | None]]] = {
 log = structlog.get_logger()
 
 
+class Route(NamedTuple):
+    """Where one module path is requested, as decided from one reading of the settings.
+
+    `upstream` is the GOPROXY list. The path is sent there only if it `uses_proxies`. Otherwise it goes to version
+    control, unless there is a `problem`: `go` would send it to proxies, but not to these.
+    """
+
+    upstream: Steps
+    uses_proxies: bool
+    problem: Problem | None = None
+
+
+class _Reading(NamedTuple):
+    """Everything that follows from the `readings` of Go's settings. It is replaced as a whole."""
+
+    readings: Sequence[GoValues]
+    lists: tuple[PrivateLists, ...]  # the current ones first
+    upstream: UpstreamChoice
+
+
 class Privacy:
     """The current privacy rules, which must be consulted before any module path leaves this machine.
 
@@ -73,21 +99,29 @@ class Privacy:
     """
 
     def __init__(
-        self, config: Config, go: GoSettings, sessions: Callable[[], Iterable[PrivateLists]] = tuple
+        self,
+        config: Config,
+        go: GoSettings,
+        sessions: Callable[[], Iterable[PrivateLists]] = tuple,
+        *,
+        listen: Address | None = None,
     ) -> None:
+        """`listen` is the address to which a running node is bound."""
         self._go = go
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
         self._explicit_keys = frozenset(KEYS[1:]).difference(
             self._from_go, (key for key in KEYS if config.origins[key] == "private")
         )
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
-        self._go_values = go.current()
-        self._node_lists = self._merge_go_values(self._go_values)
-        # `go` may be a wrapper script that reports settings that differ from Go's env files.
-        self._startup_lists = () if self._node_lists == (self._settings,) else (self._settings,)
-        self._node_lists += self._startup_lists
         self._file = config.data / FILE_NAME
         self._remembered = _read_saved_lists(self._file)
+        readings = go.current()
+        self._upstream = GoUpstream(config, listen or config.listen, readings[0])
+        # `go` may be a wrapper script that reports settings that differ from Go's env files.
+        self._startup_lists = () if self._merge_go_values(readings[0]) == self._settings else (self._settings,)
+        self._reading = self._read(readings)
+        # The remembered lists and the node's own, ordered by when they were last in use.
+        self._history = (*self._remembered, self._reading.lists[0])
         self._write_lock = threading.Lock()
         self._requested: set[str] = set()
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
@@ -104,7 +138,26 @@ class Privacy:
 
     def may_ask_proxy(self, path: str) -> bool:
         """Return whether `path` may be sent to the proxies in GOPROXY."""
-        return not self._is_listed("no_proxy", path)
+        return self.route(path).uses_proxies
+
+    def route(self, path: str) -> Route:
+        """Return where to request `path`. Use no other upstream for the request, since the settings may change."""
+        reading = self._current()
+        steps, is_trusted = reading.upstream
+        if self._is_listed("no_proxy", path, reading):
+            return Route(steps, uses_proxies=False)
+        # Work that a command has started can outlive it, so the last one that hid the path counts too.
+        last = [lists for lists in self._history if lists.hides(path) and path not in self._requested][-1:]
+        if (not is_trusted and any(lists.hides(path) for lists in reading.lists)) or any(
+            lists.hides(path) and not self._upstream.client_permits(lists.goproxy, reading.readings[0], steps)
+            for lists in (*self.sessions(), *last)
+        ):
+            return Route(steps, uses_proxies=False, problem=_other_proxy_problem())
+        return Route(steps, uses_proxies=True)
+
+    def upstream(self) -> Steps:
+        """Return the current upstream. To request a module path, use `route`."""
+        return self._current().upstream.steps
 
     def may_ask_sumdb(self, path: str) -> bool:
         """Return whether `path` may be sent to the checksum database."""
@@ -150,6 +203,8 @@ class Privacy:
     def remember(self, client_lists: Sequence[PrivateLists]) -> None:
         """Save the private lists of a running command, so that they outlive it and survive a restart. Blocks."""
         with self._write_lock:
+            self._move_to_end(client_lists)
+            client_lists = [replace(lists, goproxy="") for lists in client_lists]
             new = tuple(lists for lists in client_lists if lists not in self._remembered)
             if new:
                 combined = (*self._remembered, *new)
@@ -170,12 +225,17 @@ class Privacy:
 
     def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
-        node_lists = self._current_node_lists()
+        readings, node_lists, upstream = self._current()
+        problems = list(go_env_problems(readings[0])) if self._from_go else []
+        if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
+            problems.append(str(_other_proxy_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)
+        go_private = lists_from_go_env({"GOPRIVATE": readings[0].get("GOPRIVATE", "")}).private
         return {
             "patterns": str(node_lists[0].private),
             "shells": [text for text in remembered if text and text != str(node_lists[0].private)],
-            "problems": list(go_env_problems(self._go_values[0])) if self._from_go else [],
+            "problems": problems,
+            "unlisted": "" if self._from_go else str(subtract_patterns(go_private, self._settings.private)),
         }
 
     def _hides(self, client_lists: Iterable[PrivateLists], path: str) -> bool:
@@ -183,38 +243,69 @@ class Privacy:
             lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
         )
 
-    def _is_listed(self, key: str, path: str) -> bool:
-        node_lists = self._current_node_lists()
+    def _is_listed(self, key: str, path: str, reading: _Reading | None = None) -> bool:
+        node_lists = (reading or self._current()).lists
         if any(getattr(lists, key).matches(path) for lists in node_lists):
             return True
         row = _IS_LISTED[any(lists.private.matches(path) for lists in node_lists), self.shared.matches(path)]
         verdict = row["set" if key in self._explicit_keys else key]
-        return (
-            any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path))
-            if verdict is None
-            else verdict
-        )
+        if verdict is not None:
+            return verdict
+        if not any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path)):
+            return False
+        return any(getattr(lists, key).matches(path) for lists in self.sessions()) or not self._is_released(key, path)
+
+    def _is_released(self, key: str, path: str) -> bool:
+        """Return whether the latest settings that call `path` private leave it out of the list `key` on purpose.
+
+        Background work queries the checksum database, so there only GONOSUMDB=none counts. A list that merely omits
+        the path may belong to a command that has never heard of it, such as one with GONOPROXY=*.
+        """
+        for lists in reversed(self._history):
+            patterns: Patterns = getattr(lists, key)
+            if patterns.matches(path):
+                return False
+            if lists.hides(path) and (patterns.text if key == "no_proxy" else patterns.text in EMPTY_VALUES):
+                return True
+        return False
+
+    def _move_to_end(self, latest: Sequence[PrivateLists]) -> None:
+        earlier = (lists for lists in self._history if lists not in latest)
+        self._history = (*earlier, *latest)[-MAX_REMEMBERED_LISTS:]
 
     def _client_lists_for(self, path: str) -> Iterable[PrivateLists]:
         return self.sessions() if path in self._requested else self._remembered
 
     def _current_node_lists(self) -> tuple[PrivateLists, ...]:
-        """Return the lists from the node's settings, using Go's current values for those that are left unset."""
-        if not self._from_go:
-            return self._node_lists
-        values = self._go.current()
-        if values is not self._go_values:
-            node_lists = (*self._merge_go_values(values), *self._startup_lists)
-            if node_lists[0] != self._node_lists[0]:
-                log.info("private patterns changed in Go's settings", private=str(node_lists[0].private) or "none")
-            self._node_lists, self._go_values = node_lists, values
-        return self._node_lists
+        return self._current().lists if self._from_go else self._reading.lists
 
-    def _merge_go_values(self, readings: Sequence[Mapping[str, str]]) -> tuple[PrivateLists, ...]:
-        go_lists = map(lists_from_go_env, readings)
-        return tuple(
-            replace(self._settings, **{key: getattr(lists, key) for key in self._from_go}) for lists in go_lists
-        )
+    def _current(self) -> _Reading:
+        reading, readings = self._reading, self._go.current()
+        if readings is not reading.readings:
+            before, reading = reading, self._read(readings)
+            if reading.lists[0] != before.lists[0]:
+                log.info("private patterns changed in Go's settings", private=str(reading.lists[0].private) or "none")
+                self._move_to_end(reading.lists[:1])
+            self._reading = reading
+        return reading
+
+    def _read(self, readings: Sequence[GoValues]) -> _Reading:
+        """Combine the node's settings with Go's, for those that are left unset."""
+        # `go env -w` empties the file before it writes it. That is no reason to switch to Go's default proxy.
+        complete = next((values for values in readings if values.saved), readings[0])
+        lists = (*map(self._merge_go_values, readings), *self._startup_lists)
+        return _Reading(readings, lists, self._upstream.choose(complete))
+
+    def _merge_go_values(self, values: GoValues) -> PrivateLists:
+        go_lists = lists_from_go_env(values)
+        return replace(self._settings, **{key: getattr(go_lists, key) for key in self._from_go})
+
+
+def _other_proxy_problem() -> Problem:
+    return Problem(
+        "private modules are not requested from the node's upstream, because GOPROXY lists other proxies",
+        f"make the upstream in `{suggest('config')}` match GOPROXY, or set no_proxy to none if it may see them",
+    )
 
 
 class _Matcher:

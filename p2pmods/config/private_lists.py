@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, parse_go_patterns
@@ -23,13 +23,15 @@ class PrivateLists:
     """The patterns for paths that are never sent to peers, to proxies and to checksum databases, respectively.
 
     `is_explicit` is true if the lists come from the `private` setting rather than from Go's settings. The paths are
-    then hidden even from teammates.
+    then hidden even from teammates. `goproxy` is the GOPROXY of a running command, if it is known: the proxies that
+    may receive the paths outside `no_proxy`. Neither is saved.
     """
 
     private: Patterns = _EMPTY
     no_proxy: Patterns = _EMPTY
     no_sumdb: Patterns = _EMPTY
     is_explicit: bool = False
+    goproxy: str = field(default="", repr=False)  # It may contain credentials.
 
     def __bool__(self) -> bool:
         """Return whether the lists can match any module path, which GONOPROXY=none, for example, cannot."""
@@ -63,7 +65,8 @@ def lists_from_go_env(values: Mapping[str, str]) -> PrivateLists:
     no_proxy, no_sumdb = values.get("GONOPROXY") or private, values.get("GONOSUMDB") or private
     no_proxy = private if no_proxy == VIA_NODE else no_proxy
     combined = ",".join(dict.fromkeys(filter(None, (private, no_proxy, no_sumdb))))
-    return PrivateLists(parse_go_patterns(combined), parse_go_patterns(no_proxy), parse_go_patterns(no_sumdb))
+    private_list, no_proxy_list, no_sumdb_list = map(parse_go_patterns, (combined, no_proxy, no_sumdb))
+    return PrivateLists(private_list, no_proxy_list, no_sumdb_list, goproxy=values.get("GOPROXY", ""))
 
 
 def go_env_problems(values: Mapping[str, str]) -> Iterator[str]:

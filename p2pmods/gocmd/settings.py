@@ -12,12 +12,14 @@ import contextlib
 import os
 import stat
 import sys
+import threading
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.gocmd.run_go import find_go, guess_goroot
-from p2pmods.system.file_watch import change_stamp
+from p2pmods.system.file_watch import Reloading, change_stamp
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -28,6 +30,15 @@ CHANGE_GRACE_DURATION: Final = 2.0  # seconds after a change during which the ol
 # Seconds between checks of the files; a command that follows `go env -w` takes longer to start.
 CHECK_INTERVAL: Final = 0.0005
 _STANDARD_GOROOTS: Final = ("/usr/local/go", "/usr/lib/go", "/opt/homebrew/opt/go/libexec", r"C:\Program Files\Go")
+
+
+class GoValues(dict[str, str]):
+    """One reading of Go's settings. `saved` has the values in the user's env file, even those that are overridden."""
+
+    def __init__(self, defaults: Mapping[str, str], saved: Mapping[str, str], variables: Mapping[str, str]) -> None:
+        super().__init__({**defaults, **saved, **variables})
+        self.saved = saved
+        self.default_goproxy = defaults.get("GOPROXY", "")
 
 
 class GoSettings:
@@ -41,41 +52,44 @@ class GoSettings:
         self._environ = environ
         self._variables = {name: value for name, value in environ.items() if name.startswith("GO") and value}
         self._monotonic = monotonic
-        self._user_file = env_file(environ)
-        self._files = [
-            file for file in (self._user_file, _goroot_env_file(environ, self._user_file)) if file is not None
+        self._lock = threading.Lock()
+        user_file = env_file(environ)
+        files = (_goroot_env_file(environ, user_file), user_file)
+        self._files: list[Reloading[dict[str, str]]] = [
+            Reloading([file] if file else [], partial(_read_env_file, file), fallback={}, interval=0)
+            for file in files
         ]
-        self._last_values: dict[Path, dict[str, str]] = {}
-        self._fingerprints = self._stat_files()
-        self._checked_at = self._changed_at = monotonic()
+        self._checked_at = monotonic()
         # Files that have not changed lately need no grace period, in which every query would read them again.
-        last_change = max((max(stamp[-2:]) for stamp in self._fingerprints if stamp), default=0) / 1e9
-        self._is_stable = time.time() - last_change > CHANGE_GRACE_DURATION
-        self._current: tuple[Mapping[str, str], ...] = (self._load_values(),)
+        stamps = filter(None, map(change_stamp, filter(None, files)))
+        age = time.time() - max((max(stamp[-2:]) for stamp in stamps), default=0) / 1e9
+        self._changed_at = self._checked_at if age <= CHANGE_GRACE_DURATION else None  # None outside a grace period
+        self._current: tuple[GoValues, ...] = (self._values(),)
 
-    def current(self) -> tuple[Mapping[str, str], ...]:
-        """Return the effective values, followed by the previous ones for a while after a change.
+    def current(self) -> tuple[GoValues, ...]:
+        """Return the effective values, followed by the previous ones for a while after a change. Thread-safe.
 
-        Returns the same object as long as nothing has changed.
+        Returns the same object as long as the files have not been written.
         """
         now = self._monotonic()
-        if now - self._checked_at < CHECK_INTERVAL:
-            return self._current
-        fingerprints = self._stat_files()
-        if fingerprints != self._fingerprints:
-            self._fingerprints, self._changed_at, self._is_stable = fingerprints, now, False
-        if self._is_stable:
-            self._checked_at = now
-            return self._current
-        values = self._load_values()
-        if now - self._changed_at > CHANGE_GRACE_DURATION and self._stat_files() == fingerprints:
-            if self._current != (values,):
-                self._current = (values,)
-            self._is_stable = True
-        elif values != self._current[0]:
-            self._current = (values, *self._current)
-        self._checked_at = now
+        if now - self._checked_at >= CHECK_INTERVAL:
+            with self._lock:
+                self._check(now)
+                self._checked_at = now
         return self._current
+
+    def _check(self, now: float) -> None:
+        is_written = sum(file.refresh() for file in self._files)
+        if not is_written:
+            if self._changed_at is None:
+                return
+            for file in self._files:
+                file.refresh(force=True)
+        values, last = self._values(), self._current[0]
+        if is_written or (values, values.saved) != (last, last.saved):
+            self._current, self._changed_at = (values, *(old for old in self._current if old != values)), now
+        elif self._changed_at is not None and now - self._changed_at > CHANGE_GRACE_DURATION:
+            self._current, self._changed_at = self._current[:1], None
 
     def get(self, name: str) -> str:
         """Return one setting, or "" if it is unset. As in cfg.Getenv, an empty environment variable counts as
@@ -90,33 +104,19 @@ class GoSettings:
         first = values["GOPATH"].split(os.pathsep)[0]
         return {"GOMODCACHE": str(Path(first, "pkg", "mod")) if first else "", **values}
 
-    def _stat_files(self) -> list[tuple[int, ...] | None]:
-        return [change_stamp(file) for file in self._files]
-
-    def _load_values(self) -> dict[str, str]:
-        """Merge the values from GOROOT/go.env, the user's env file and the environment, in increasing precedence."""
-        values: dict[str, str] = {}
-        for file in reversed(self._files):
-            values |= self._read_file(file)
-        return values | self._variables
-
-    def _read_file(self, file: Path) -> dict[str, str]:
-        """Return the file's values, or its last known values after an error such as too many open files."""
-        try:
-            self._last_values[file] = _read_env_file(file)
-        except (FileNotFoundError, NotADirectoryError):
-            self._last_values.pop(file, None)
-        except OSError:
-            pass
-        return self._last_values.get(file, {})
+    def _values(self) -> GoValues:
+        """Return a reading. A file keeps its last known values after an error such as too many open files."""
+        defaults, saved = self._files
+        return GoValues(defaults.value, saved.value, self._variables)
 
 
-def _read_env_file(file: Path) -> dict[str, str]:
-    """Return the values in a regular file, or none for other types, since a FIFO would block. Raises OSError."""
-    if not stat.S_ISREG(file.stat().st_mode):
-        return {}
-    with open_for_reading(file) as opened:
-        return parse_env_file(opened.read(MAX_ENV_FILE_SIZE))
+def _read_env_file(file: Path | None) -> dict[str, str]:
+    """Return the values in a regular file, or none for anything else, since a FIFO would block. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+        if file is not None and stat.S_ISREG(file.stat().st_mode):
+            with open_for_reading(file) as opened:
+                return parse_env_file(opened.read(MAX_ENV_FILE_SIZE))
+    return {}
 
 
 def parse_env_file(data: bytes) -> dict[str, str]:
@@ -172,9 +172,8 @@ def passwd_home() -> str | None:
 def _goroot_env_file(environ: Mapping[str, str], user_file: Path | None) -> Path | None:
     """Return GOROOT/go.env for the `go` command on PATH, or else for the first standard installation."""
     goroot = environ.get("GOROOT", "")
-    if user_file is not None:
-        with contextlib.suppress(OSError):
-            goroot = _read_env_file(user_file).get("GOROOT") or goroot
+    with contextlib.suppress(OSError):
+        goroot = _read_env_file(user_file).get("GOROOT") or goroot
     go = find_go(environ)
     candidates = [goroot] if goroot else [guess_goroot(go)] if go is not None else _STANDARD_GOROOTS
     return next((Path(root, "go.env") for root in candidates if Path(root, "go.env").is_file()), None)

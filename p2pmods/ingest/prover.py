@@ -3,7 +3,8 @@
 The `go` command does not query the database for files that go.sum lists, so the node looks up each record itself. It
 does so while the file is downloading, or later from a queue in the store. The queue survives a restart, and pauses
 while a build is downloading hundreds of files. If a proof contradicts a cached file, however late it arrives, the
-file is removed from the store and an alarm is raised.
+file is removed from the store and an alarm is raised. Files in Go's module cache are in the queue too, but only
+if their paths are known to be public; see `public_paths.py`.
 
 Failed lookups back off at two levels. Each module version waits longer after each of its own failures, and the whole
 queue waits when several lookups in a row have failed, because the remaining ones would most likely fail too.
@@ -37,6 +38,7 @@ from p2pmods.errors import (
 )
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.ingest.public_paths import PublicPaths
 from p2pmods.policy.marks import VersionRefused
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SumdbProof
@@ -44,7 +46,8 @@ from p2pmods.trust.file_verification import ExpectedHash
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
+    from pathlib import Path
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy
@@ -103,8 +106,10 @@ class Prover:
         nursery: Tasks,
         limits: ProofLimits,
         record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
+        record_directories: Sequence[Path] = (),
     ) -> None:
         self._limits = limits
+        self.module_cache_paths = PublicPaths(store, privacy, record_directories)
         self._store = store
         self._sumdb = sumdb
         self._alarms = alarms
@@ -234,6 +239,8 @@ class Prover:
         """Attach `proof` to the cached files of `module`, and stop serving those that it contradicts."""
         for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
             self._unproven_deliveries.forget(key)
+            if self.module_cache_paths.withheld:
+                self.wake()  # The proof may show that some of them are public.
 
     def _attach_proof(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
         """Compare the cached files with `proof` and return those that became verified. Blocks."""
@@ -303,7 +310,15 @@ class Prover:
 
     async def run(self) -> None:
         """Process the store's queue of unverified files until canceled."""
-        while not self._is_disabled:
+        if not self._is_disabled:
+            self._store.watch(self.module_cache_paths.on_rows_changed)
+            try:
+                await self._run_rounds()
+            finally:
+                self._store.unwatch(self.module_cache_paths.on_rows_changed)
+
+    async def _run_rounds(self) -> None:
+        while True:
             self._wakeup = trio.Event()
             problem = None
             try:
@@ -324,8 +339,7 @@ class Prover:
         # After a failed round, send one lookup at a time until the database answers.
         state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.max_in_flight))
         await self._prove_pinned(state)
-        due = partial(self._store.unproven_due, self._limits.batch_size, self._privacy.may_ask_sumdb)
-        while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
+        while not self._has_failed(state) and (modules := await self._due()):
             state.delays = {}
             with_home = {module for module in modules if self.record_home(module) is not None}
             # Versions without a nearby home go first: this node may be their home, so peers may ask it for them.
@@ -337,6 +351,16 @@ class Prover:
         if state.delays and not state.failures_in_a_row:
             self._queue_retry.succeeded()
         return None
+
+    async def _due(self) -> list[ModuleVersion]:
+        """Return the next versions to look up."""
+        paths = self.module_cache_paths
+        if paths.is_stale:
+            await self.wait_idle()
+            await trio.to_thread.run_sync(paths.update)
+        return await trio.to_thread.run_sync(
+            self._store.unproven_due, self._limits.batch_size, self._privacy.may_ask_sumdb, paths.public
+        )
 
     def _has_failed(self, state: _Round) -> bool:
         return state.failures_in_a_row >= self._limits.max_failures

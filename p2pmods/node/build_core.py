@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -74,7 +74,7 @@ def build_core(context: NodeContext) -> CoreParts:
         limits=context.limits.api,
     )
     go_settings = GoSettings(context.environ)
-    privacy = Privacy(config, go_settings, sessions.private)
+    privacy = Privacy(config, go_settings, sessions.private, listen=replace(config.listen, port=context.port))
     rules = LiveRules(config)
     context.store.set_rules(rules.current)
     unproven_deliveries = UnprovenDeliveries(time.time)

@@ -17,6 +17,7 @@ from p2pmods.ingest.write_behind import WriteBehind
 from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
 from p2pmods.maintenance.tasks import Maintenance
 from p2pmods.node import open_files
+from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
     config, store, background, limits = context.config, context.store, context.background, context.limits
     store.set_trusted_signers(core.signers)
     burst = BurstDetector()
+    module_cache = ModuleCache(config.module_cache) if config.module_cache else None
+    record_roots = [Layout(config.data).sumdb, *([module_cache.download / "sumdb"] if module_cache else [])]
     prover = Prover(
         store,
         sumdb.client,
@@ -55,10 +58,10 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
         burst,
         privacy=core.privacy,
         record_home=core.swarms.record_home,
+        record_directories=[root / sumdb.client.name for root in record_roots],
         nursery=background,
         limits=limits.proofs,
     )
-    module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     disk_limiter = DiskLimiter(
         store,
         partial(limit_in_bytes, config.disk_limit, config.data),

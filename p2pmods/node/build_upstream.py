@@ -65,7 +65,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         host_checker=proxy.host_checker,
         node_url=lambda: f"{context.url}/{core.sessions.own_token}" if needs_token else context.url,
     )
-    client = Upstream(config.upstream, privacy=core.privacy, client=proxy, vcs=vcs, reachability=reachability)
+    client = Upstream(core.privacy, client=proxy, vcs=vcs, reachability=reachability)
     return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))
 
 

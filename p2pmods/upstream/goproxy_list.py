@@ -2,17 +2,20 @@
 
 Each entry is a `ProxyStep`: a proxy URL, `direct` (version control) or `off`. After a comma, the next entry is tried
 only if this one responded "not found"; after a pipe, it is tried after any error. Module paths that match GONOPROXY
-go straight to version control.
+go straight to version control. The list can change while the node runs. Like a `go` command, a request keeps the
+list with which it started.
 """
 
 from __future__ import annotations
 
 import math
 import time
+import zlib
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+import structlog
 import trio
 
 from p2pmods.concurrency.request_context import current_context, is_fail_fast
@@ -40,7 +43,7 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy import Privacy, Route
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.upstream.net.circuit_breaker import HostReachability
     from p2pmods.upstream.proxy.client import ProxyClient
@@ -52,6 +55,8 @@ _VCS: Final = "version control"
 MAX_RECENT_FILES: Final = 64  # the number of files that `statistics` can list as being downloaded
 
 T = TypeVar("T")
+
+log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,20 +80,27 @@ class UpstreamStatistics:
     is_tried: bool = True
 
 
+class _Clients(NamedTuple):
+    """The clients that keep state about the proxies in `steps`."""
+
+    steps: tuple[ProxyStep, ...]
+    policy: PolicyClient
+    sumdb: SumdbAccess
+    anonymous_sumdb: SumdbAccess
+
+
 class Upstream:
     """The client for the whole GOPROXY list. It treats `,`, `|`, `off`, `direct` and GONOPROXY as `go` does."""
 
     def __init__(
         self,
-        steps: tuple[ProxyStep, ...],
-        *,
         privacy: Privacy,
+        *,
         client: ProxyClient,
         vcs: VersionControl | None,
         reachability: HostReachability,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._steps = steps
         self._privacy = privacy
         self._client = client
         self._vcs = vcs
@@ -96,9 +108,33 @@ class Upstream:
         self._clock = clock
         # The trio time at which each recent download ended, or infinity while it is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
-        self._policy = PolicyClient(client, steps)
-        self._sumdb = SumdbAccess(steps, self._get, reachability)
-        self._anonymous_sumdb = SumdbAccess(steps, partial(self._get, anonymous=True), reachability)
+        self._clients = self._new_clients(privacy.upstream())
+
+    @property
+    def steps(self) -> tuple[ProxyStep, ...]:
+        """The current GOPROXY list. Thread-safe."""
+        return self._privacy.upstream()
+
+    @property
+    def id(self) -> str:
+        """A short name of the current list, under which its verdicts on versions are stored. Thread-safe."""
+        return f"{zlib.crc32(' '.join(step.redacted for step in self.steps).encode()):08x}"
+
+    def _new_clients(self, steps: tuple[ProxyStep, ...]) -> _Clients:
+        return _Clients(
+            steps,
+            PolicyClient(self._client, steps),
+            SumdbAccess(steps, self._get, self._reachability),
+            SumdbAccess(steps, partial(self._get, anonymous=True), self._reachability),
+        )
+
+    def _clients_for(self, steps: tuple[ProxyStep, ...]) -> _Clients:
+        """Return the clients for `steps`, which the caller has just read."""
+        if steps != self._clients.steps:
+            log.info("the upstream changed with GOPROXY", upstream=",".join(step.redacted for step in steps))
+            self._clients = self._new_clients(steps)
+            self.network_changed()  # The former proxies may have been unreachable.
+        return self._clients
 
     async def fetch_file(
         self,
@@ -150,11 +186,13 @@ class Upstream:
     async def probe_zip(self, key: FileKey, *, corporate_only: bool) -> Availability:
         """Check whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
         path = key.module.path
-        if self.is_forced_offline or not self._steps:
+        route = self._privacy.route(path)
+        if self.is_forced_offline or not route.upstream or route.problem:
             return Availability.UNKNOWN
-        if not self._privacy.may_ask_proxy(path):
+        if not route.uses_proxies:
             return Availability.ABSENT
-        return await self._policy.probe(key.url_path, client_env_for(path), corporate_only=corporate_only)
+        policy = self._clients_for(route.upstream).policy
+        return await policy.probe(key.url_path, client_env_for(path), corporate_only=corporate_only)
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
         """Return the body of `@v/list` and its source. Raises UpstreamFailed or InvalidPath."""
@@ -190,15 +228,13 @@ class Upstream:
         GOSUMDB) is given, it goes only there. Module paths in GONOPROXY are looked up at the database itself. See
         `fetch_file` for `anonymous`. Raises UpstreamFailed.
         """
-        if url is None and self._is_noproxy_lookup(endpoint):
-            url = f"https://{name}"
-        return await (self._anonymous_sumdb if anonymous else self._sumdb).fetch(name, endpoint, url)
-
-    def _is_noproxy_lookup(self, endpoint: str) -> bool:
-        """Return whether `endpoint` is a lookup of a module path that matches GONOPROXY."""
-        if not endpoint.startswith("lookup/"):
-            return False
-        return not self._privacy.may_ask_proxy(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
+        if endpoint.startswith("lookup/"):
+            route = self._privacy.route(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
+            clients = self._clients_for(route.upstream)
+            url = url or (None if route.uses_proxies else f"https://{name}")
+        else:
+            clients = self._clients_for(self.steps)
+        return await (clients.anonymous_sumdb if anonymous else clients.sumdb).fetch(name, endpoint, url)
 
     def on_offline(self, callback: Callable[[], None]) -> None:
         """Set the function to call when no upstream host responds anymore."""
@@ -225,19 +261,24 @@ class Upstream:
     @property
     def is_offline(self) -> bool:
         """Whether the upstream is unavailable for any reason: it is turned off, unreachable, or in offline mode."""
-        return not self._steps or self._steps[0].kind == "off" or self._reachability.is_offline
+        steps = self.steps
+        return (
+            _is_off(steps)
+            or (self._reachability.is_offline and steps == self._clients.steps)
+            or self.is_forced_offline
+        )
 
     def statistics(self) -> UpstreamStatistics:
         """Return a snapshot for the status report, the metrics and the dashboard."""
-        hosts = self._client.statistics()
+        steps, hosts = self._clients_for(self.steps).steps, self._client.statistics()
         successes = [host.last_success for host in hosts if host.last_success is not None]
         state = "offline" if self._reachability.is_offline else "online"
-        if not self._steps or self._steps[0].kind == "off":
+        if _is_off(steps):
             state = "off"
         return UpstreamStatistics(
             state,
             self._reachability.is_captive(now=trio.current_time()),
-            tuple(step.redacted for step in self._steps),
+            tuple(step.redacted for step in steps),
             max(successes, default=None),
             hosts,
             tuple(
@@ -256,23 +297,28 @@ class Upstream:
         from_vcs: Callable[[VersionControl], Awaitable[T]],
     ) -> tuple[T, Source]:
         """Try the GOPROXY list for `url`. A prefix probe stops where `go` would; see `prefix_search.py`."""
-        probe, steps = current_probe(url), [step for step in self._steps if step.kind != "off"]
+        route = self._privacy.route(path)
+        if route.problem is not None and not self.is_forced_offline:
+            raise UpstreamRefused("upstream", route.problem.text, advice=route.problem.hint)
+        self._clients_for(route.upstream)
+        probe, steps = current_probe(url), [step for step in route.upstream if step.kind != "off"]
         if probe is None or len(steps) < 2:
-            return await self._try_entries(path, from_proxy, from_vcs)
+            return await self._try_entries(route, from_proxy, from_vcs)
 
         async def request(step: ProxyStep, other_path: str) -> bytes:
-            if not self._privacy.may_ask_proxy(other_path):
+            other = self._privacy.route(other_path)
+            if not other.uses_proxies or other.upstream != route.upstream:
                 raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
             kind = ResourceKind.LIST if probe.endpoint == LIST else ResourceKind.INFO
             return await self._get(
                 step, f"{escape_path(other_path)}/{probe.endpoint}", kind, client_env=client_env_for(other_path)
             )
 
-        return await probe.walk(lambda step: self._try_entries(path, step, from_vcs), from_proxy, request, steps)
+        return await probe.walk(lambda step: self._try_entries(route, step, from_vcs), from_proxy, request, steps)
 
     async def _try_entries(
         self,
-        path: str,
+        route: Route,
         from_proxy: Callable[[ProxyStep], Awaitable[T]],
         from_vcs: Callable[[VersionControl], Awaitable[T]],
     ) -> tuple[T, Source]:
@@ -280,9 +326,9 @@ class Upstream:
         if self.is_forced_offline:
             raise UpstreamUnavailable("upstream", self._reachability.offline_reason)
         failures = StepFailures()
-        if not self._privacy.may_ask_proxy(path):
+        if not route.uses_proxies:
             return await self._from_vcs(from_vcs)
-        for step in self._steps:
+        for step in route.upstream:
             try:
                 if step.kind == "direct":
                     return await self._from_vcs(from_vcs)
@@ -309,7 +355,7 @@ class Upstream:
 
     def _has_fallback(self, step: ProxyStep) -> bool:
         """Return whether another entry is tried after any failure of `step`."""
-        return step.fall_through_any and step is not self._steps[-1]
+        return step.fall_through_any and step != self._clients.steps[-1]
 
     def _source(self, step: ProxyStep | None) -> Source:
         """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
@@ -357,11 +403,17 @@ class Upstream:
             except UpstreamRefused as error:
                 if anonymous or kind in (ResourceKind.LIST, ResourceKind.SUMDB):
                     raise
-                raise await self._policy.classify_refusal(error, step.url, client_env) or error from error.__cause__
+                raise (
+                    await self._clients.policy.classify_refusal(error, step.url, client_env) or error
+                ) from error.__cause__
         elif anonymous:
             raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
         else:
             await fetch_from_directory(step.redacted, path, kind, sink)
+
+
+def _is_off(steps: tuple[ProxyStep, ...]) -> bool:
+    return not steps or steps[0].kind == "off"
 
 
 async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:

@@ -130,6 +130,9 @@ async def test_files_in_gos_module_cache_are_uploaded_without_a_request(world, l
     cached = tmp_path / "gomodcache/cache/download" / key(WIDGET)
     cached.parent.mkdir(parents=True)
     cached.write_bytes(world.zips[WIDGET])
+    record = tmp_path / f"gomodcache/cache/download/sumdb/{world.log.name}/lookup/{NEWER}"  # shows that it is public
+    record.parent.mkdir(parents=True)
+    record.touch()
     async with writer(world, local.as_uri(), module_cache=str(tmp_path / "gomodcache")):
         await wait_until((local / key(WIDGET)).exists)
     assert (local / key(WIDGET, "info")).read_bytes() == b'{"Version":"v1.0.0"}'

@@ -138,13 +138,12 @@ def test_old_values_still_apply_while_go_rewrites_its_file(tmp_path):
     assert values(settings) == ["b.example"]
 
 
-def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path):
+def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path, monkeypatch):
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
+    monkeypatch.setattr("p2pmods.system.file_watch.change_stamp", lambda _file: None)
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
-    settings._fingerprints = settings._stat_files()
     file.write_text("GOPRIVATE=b.example\n")
-    settings._fingerprints = settings._stat_files()  # Pretend that the file's status did not change.
     assert values(settings)[0] == "b.example"
 
 
@@ -192,5 +191,5 @@ def test_settings_agree_with_the_go_command(tmp_path):
 
 def test_rapid_queries_do_not_recheck_the_files(tmp_path, monkeypatch):
     settings = GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""}, monotonic=lambda: 100.0)
-    monkeypatch.setattr(settings, "_stat_files", None)
+    monkeypatch.setattr(settings, "_check", None)
     assert values(settings) == [""]

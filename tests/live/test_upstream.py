@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.limits import UpstreamLimits
@@ -34,7 +33,7 @@ async def upstream() -> AsyncIterator[Upstream]:
     goproxy = (await trio.run_process([go, "env", "GOPROXY"], capture_stdout=True)).stdout.decode().strip()
     reachability = HostReachability()
     client = ProxyClient(reachability, limits=UpstreamLimits())
-    yield Upstream(parse_goproxy(goproxy), privacy=FixedPrivacy(), client=client, vcs=None, reachability=reachability)
+    yield Upstream(FixedPrivacy(goproxy=goproxy), client=client, vcs=None, reachability=reachability)
     client.close()
 
 

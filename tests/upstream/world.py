@@ -6,7 +6,6 @@ import random
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.limits import UpstreamLimits
@@ -30,8 +29,7 @@ ZIP = b"PK\x03\x04" + random.Random(7).randbytes(300_000)
 def upstream(goproxy: str, client: ProxyClient, *, no_proxy: str = "", vcs: VersionControl | None = None) -> Upstream:
     """Return an `Upstream` for the given GOPROXY list."""
     return Upstream(
-        parse_goproxy(goproxy),
-        privacy=FixedPrivacy(no_proxy),
+        FixedPrivacy(no_proxy, goproxy),
         client=client,
         vcs=vcs,
         reachability=client.reachability,

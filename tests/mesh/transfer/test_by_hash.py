@@ -185,6 +185,7 @@ async def test_offline_public_peers_serve_a_file_with_a_cached_record(
     ann = await cluster.start("ann", module_cache=str(cache))
     bob = await cluster.start("bob")
     if holder == "ann":
+        assert (await ann.file(WIDGET, "mod")).status_code == 200
         await ann.wait_proven()
     else:
         assert (await bob.file(WIDGET, "mod")).status_code == 200
