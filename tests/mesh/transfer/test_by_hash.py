@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -92,6 +93,14 @@ async def test_files_in_go_sum_come_from_a_teammates_module_cache(world: World, 
         response = await get(WIDGET, kind)
         assert (response.status_code, response.headers.get("P2pmods-Source")) == (200, source), response.text
     assert (await get(WIDGET, "zip")).content == world.zips[WIDGET]
+
+
+async def test_a_teammate_gets_a_zip_that_was_touched_after_it_was_indexed(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_pair(world, cluster)
+    key = FileKey(WIDGET, FileKind.ZIP)
+    await wait_until(lambda: any(file.h1 for file in ann.node.store.indexed_copies(key)))
+    os.utime(ann.node.store.indexed_copies(key)[0].path, (1, 1))
+    assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
 async def test_upstream_is_tried_before_requesting_by_hash(world: World, cluster: Cluster) -> None:
