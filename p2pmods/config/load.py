@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from functools import cache, cached_property
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.broken_files import tolerate, unreported_problems
+from p2pmods.config.go_upstream import GoUpstream
 from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.self_address import SelfAddresses, without_self
@@ -80,7 +82,9 @@ def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tup
     """
     given, notices = collect(flags, environ)
     settings = _Loader(given, environ, lambda: None, notices).private_lists()
-    shell = lists_from_go_env({name: environ.get(name, "") for name in GO_NAMES})
+    # GONOPROXY and GONOSUMDB in Go's env file also apply to the paths in a GOPRIVATE variable.
+    values = GoSettings(environ).current()[0] if environ.get("GOPRIVATE") else environ
+    shell = lists_from_go_env({name: values.get(name, "") for name in GO_NAMES})
     return tuple(lists for lists in dict.fromkeys((settings, shell)) if lists)
 
 
@@ -161,7 +165,15 @@ class _Loader:
             notices=(*unreported_problems(), *self.notices),
         )
         _check_listen(config)
-        return config
+        return config if record is None else self._follow_goproxy(config)
+
+    def _follow_goproxy(self, config: Config) -> Config:
+        """Replace the upstream that `setup` recorded if the user has changed GOPROXY since."""
+        values = self._go_files.current()[0]
+        steps = GoUpstream(config, config.listen, values).choose(values).steps
+        if steps != config.upstream:
+            self._set("upstream", steps, "go env GOPROXY", _format_value(steps, None))  # `config` shares the tables.
+        return replace(config, upstream=steps)
 
     def private_lists(self) -> PrivateLists:
         """Load only the settings `private`, `no_proxy` and `no_sumdb`."""

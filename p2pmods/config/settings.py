@@ -152,7 +152,7 @@ class Config:
         _parse_goproxy,
         "GOPROXY syntax (a list of http, https or file URLs, direct or off)",
         option=Flag("--upstream", "LIST", "Download from these proxies, in GOPROXY syntax.", "your GOPROXY"),
-        unset="the GOPROXY from before `p2pmods setup`, otherwise `go env GOPROXY`; `off` if Go is not installed",
+        unset="your [current](#private-paths) GOPROXY without the node; `off` if Go is not installed",
         meaning="The node downloads from these proxies when neither its cache nor a peer has a module. The syntax is "
         "that of GOPROXY: `http`, `https` or `file` URLs, `direct` and `off`, separated by commas or pipes.",
     )

@@ -129,9 +129,9 @@ async def _status(node: CommandTarget, _request: CommandRequest) -> StatusReport
 @command("GET", "why")
 async def _why(node: CommandTarget, request: CommandRequest) -> WhyReport:
     module = _parse_module(f"{request.query.get('module', '')}@{request.query.get('version', '')}")
-    report = await trio.to_thread.run_sync(
-        why_report, node.commands.store, module, await node.commands.cooldown_report(module)
-    )
+    # The cooldown looks the version up in the checksum database.
+    cooldown = None if node.commands.is_withheld(module.path) else await node.commands.cooldown_report(module)
+    report = await trio.to_thread.run_sync(why_report, node.commands.store, module, cooldown)
     if report is None:
         raise UnknownModule(f"{module} is not in the cache")
     report["private"] = node.commands.is_unverifiable(module.path)

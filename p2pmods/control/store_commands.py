@@ -56,6 +56,7 @@ class StoreCommands:
         self.is_scanned = is_scanned
         self.cooldown_report = cooldown_report
         self.bucket_url: str | None = None  # set by a running node that has a bucket
+        self.is_withheld: Callable[[str], bool] = lambda _path: False  # likewise; see `PublicPaths`
         self.https_report: Callable[[], HttpsReport | None] = lambda: None  # likewise, once its servers are built
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
@@ -109,7 +110,9 @@ class StoreCommands:
         try:
             counts = self.store.unproven_by_path()
             return sum(
-                count for path, count in counts.items() if not self._has_sumdb or not self.is_unverifiable(path)
+                count
+                for path, count in counts.items()
+                if not self._has_sumdb or not (self.is_withheld(path) or self.is_unverifiable(path))
             )
         except StoreError:
             return None

@@ -15,7 +15,6 @@ request for a missing file.
 from __future__ import annotations
 
 import math
-import zlib
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
@@ -81,7 +80,6 @@ class PolicyCheck:
         self._nursery = nursery
         self._privacy = privacy
         self._limits = limits
-        self._upstream_id = f"{zlib.crc32(' '.join(upstream.statistics().steps).encode()):08x}"
         self._probes: BoundedDict[ModuleVersion, _Probe] = BoundedDict(MAX_PROBES)
         self._timeouts = 0  # consecutive waits without any answer from the upstream; overlapping waits count once
         self._last_timeout = -math.inf
@@ -93,7 +91,7 @@ class PolicyCheck:
         """
         return (
             key.kind is FileKind.ZIP
-            and not self._store.verdicts.is_fresh(key.module, self._upstream_id)
+            and not self._store.verdicts.is_fresh(key.module, self._upstream.id)
             and not self._upstream.is_forced_offline
             and self._privacy.may_tell_peers(key.module.path)
             and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.indexed_copies(key))
@@ -101,7 +99,7 @@ class PolicyCheck:
 
     def start(self, key: FileKey) -> None:
         """Start the probe for a zip that peers are about to send, so that it runs in parallel with the download."""
-        if key.kind is FileKind.ZIP and not self._store.verdicts.is_fresh(key.module, self._upstream_id):
+        if key.kind is FileKind.ZIP and not self._store.verdicts.is_fresh(key.module, self._upstream.id):
             self._probe(key.module)
 
     async def refresh(self, key: FileKey) -> None:
@@ -145,7 +143,7 @@ class PolicyCheck:
     def record_download(self, key: FileKey) -> None:
         """Record that the upstream has just sent this file."""
         if key.kind is FileKind.ZIP:
-            self._store.verdicts.record(key.module, self._upstream_id)
+            self._store.verdicts.record(key.module, self._upstream.id)
             if (probe := self._probes.get(key.module)) is not None and probe.done.is_set():
                 self._forget(key.module, probe)
 
@@ -214,7 +212,7 @@ class PolicyCheck:
             elif result is Availability.UNKNOWN:
                 return
             else:
-                self._store.verdicts.record(module, self._upstream_id)
+                self._store.verdicts.record(module, self._upstream.id)
                 await self._withdrawals.reinstate(marks, is_served=result is Availability.SERVED)
             self._timeouts = 0
             self._forget(module, probe)

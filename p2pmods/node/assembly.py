@@ -72,6 +72,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     control.commands.bucket_url = context.config.bucket
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
+    control.commands.is_withheld = lambda path: path in ingest.prover.module_cache_paths.withheld
     control.commands.https_report = partial(_https_report, api)
     return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, sharing, control, api)
 

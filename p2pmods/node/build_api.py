@@ -199,7 +199,6 @@ def _app_builder(
         ingest.prover,
         fetch.failures,
         upstream.client,
-        has_proxy=any(step.kind == "url" for step in config.upstream),
         privacy=privacy,
     )
     authenticator = Authenticator(

@@ -169,7 +169,7 @@ class SwarmRunner:
 
         self._context = MeshContext(
             peer_files=parts.peer_files(policy),
-            capabilities=lambda: current_capabilities(config, policy, sumdb, upstream),
+            capabilities=lambda: current_capabilities(policy, sumdb, upstream),
             tree_state=sumdb.tree_state,
             answer_sumdb=peer_sumdb.reply,
             check_head=sumdb.check_peer_head,
@@ -259,12 +259,10 @@ async def _run_until_cloned(mesh: Mesh, status: OnceTaskStatus) -> None:
             nursery.cancel_scope.cancel()
 
 
-def current_capabilities(
-    config: Config, policy: SharingPolicy, sumdb: SumdbClient, upstream: Upstream
-) -> Capabilities:
+def current_capabilities(policy: SharingPolicy, sumdb: SumdbClient, upstream: Upstream) -> Capabilities:
     """Return what this node can currently do for its peers."""
     statistics = upstream.statistics()
-    steps = {step.kind for step in config.upstream}
+    steps = {step.kind for step in upstream.steps}
     kind = NO_UPSTREAM
     if statistics.state != "off" and not upstream.is_forced_offline:
         kind = PROXY if "url" in steps else ORIGIN

@@ -86,6 +86,7 @@ class PrivacyReport(TypedDict):
     patterns: str  # those in effect
     shells: list[str]  # those known only from a command's environment or a former team
     problems: list[str]  # entries in the Go settings that have no effect
+    unlisted: NotRequired[str]  # the patterns in GOPRIVATE that the `private` setting omits
 
 
 class FailureReport(TypedDict):

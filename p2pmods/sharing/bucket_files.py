@@ -83,6 +83,8 @@ class FileUploader:
 
         The `.mod` of a denied version is still served, because `go` needs it for the module graph.
         """
+        if self._privacy.may_tell_peers(module.path) and not any(file.proven for file in self._copies(module)):
+            return False  # It may be a module from Go's module cache that is private in another shell.
         return not self._is_hidden(module) and not self._store.marks(FileKey(module, kind))
 
     def _is_hidden(self, module: ModuleVersion) -> bool:

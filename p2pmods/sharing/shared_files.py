@@ -168,7 +168,9 @@ class SharedFiles:
         try:
             await self._fetcher.get_for_peer(key)
             with trio.move_on_after(self._sumdb.limits.proof_timeout):
-                await proof.wait()
+                found = await proof.wait()
+                if self._store.indexed_copies(key):  # Files in Go's module cache may be waiting for such a request.
+                    await self._fetcher.attach_proof(key.module, found)
         except (FetchFailed, SourceError, SumdbError, StoreError):
             return None
         return self.cached_metadata(request)

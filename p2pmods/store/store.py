@@ -126,6 +126,7 @@ class Store:
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self.bucket_queue = BucketQueue(core.database)
+        self.file_rows = core.rows  # for queries; writes go through this class
         self._requested: dict[FileKey, float] = {}  # request times that are not in the index yet
         self._flushed_at = core.clock()
         # Cached counts. Each tuple starts with the value of `Database.writes` at the time of counting.
@@ -643,12 +644,11 @@ class Store:
 
     # The proof queue, which consists of the rows of `files` that have no proof
 
-    def unproven_due(self, limit: int, wanted: Callable[[str], bool] = lambda _path: True) -> list[ModuleVersion]:
-        """Return up to `limit` versions with a verified file that is due for an attempt to get its proof.
-
-        Only paths that `wanted` accepts are returned. Files in the module cache are included. Raises StoreError.
-        """
-        return self._core.rows.unproven_due(limit, self._core.clock(), wanted)
+    def unproven_due(
+        self, limit: int, wanted: Callable[[str], bool] = lambda _path: True, cached: frozenset[str] | None = None
+    ) -> list[ModuleVersion]:
+        """Return up to `limit` versions that are due for a lookup; see `FileRows.unproven_due`. Raises StoreError."""
+        return self._core.rows.unproven_due(limit, self._core.clock(), wanted, cached)
 
     def postpone_proofs(self, seconds: Mapping[ModuleVersion, float]) -> None:
         """Exclude each module from `unproven_due` for the given number of seconds. Raises StoreError."""

@@ -83,6 +83,8 @@ class SessionEndpoints:
         is_offline = body.get("offline") is True
         needs = await trio.to_thread.run_sync(project_files, pins, await parse_modules(body, "build")) if pins else []
         client_env = _parse_client_env(body, private_paths)
+        if client_env is not None:
+            private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
         if pins is not None and isinstance(body.get("project"), str):
             selected = await parse_modules(body, "selected")
             await trio.to_thread.run_sync(self._projects.record, body["project"], pins, selected)

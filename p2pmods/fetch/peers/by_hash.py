@@ -5,6 +5,7 @@ A *pinned* file is one that is stored under its hash and served only to commands
 
 from __future__ import annotations
 
+import os
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -75,6 +76,7 @@ class LocalByHash:
             for held in self._store.indexed_copies(key):
                 if held.h1 == h1:
                     with suppress(StoreChanged):
+                        os.close(self._store.open_file(held))  # `from_store` does not open a zip.
                         return self._ingester.from_store(held)
             if (pinned := await self.find_pinned(key, h1)) is not None:
                 return pinned

@@ -263,19 +263,27 @@ class FileRows:
         """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""
         return Usage(*self._read_separately(_IN_MODULE_CACHE)[0])
 
-    def unproven_due(self, limit: int, now: float, wanted: Callable[[str], bool]) -> list[ModuleVersion]:
+    def unproven_due(
+        self, limit: int, now: float, wanted: Callable[[str], bool], in_module_cache: Collection[str] | None
+    ) -> list[ModuleVersion]:
         """Return up to `limit` module versions whose `.mod` or zip is due for an attempt to get its proof.
 
-        This covers verified files in both the store and the module cache, for the paths that `wanted` accepts.
+        This covers verified files of the paths that `wanted` accepts, in the store and the module cache. The latter
+        can be limited to the paths `in_module_cache`.
         """
-        sql = "SELECT path, version FROM files WHERE proven = 0 AND kind != 'info' AND sha256 != '' AND proof_next"
+        sql = (
+            "SELECT path, version, place FROM files"
+            " WHERE proven = 0 AND kind != 'info' AND sha256 != '' AND proof_next"
+        )
 
         def query(connection: sqlite3.Connection) -> list[ModuleVersion]:
             due: dict[ModuleVersion, None] = {}
             # Use two queries, so that neither scans the postponed rows in between.
             until_now = connection.execute(f"{sql} <= ? ORDER BY proof_next", (now,))
             too_far = connection.execute(f"{sql} > ?", (now + MAX_PROOF_DELAY,))  # The clock was set back.
-            for path, version in itertools.chain(until_now, too_far):
+            for path, version, place in itertools.chain(until_now, too_far):
+                if place and in_module_cache is not None and path not in in_module_cache:
+                    continue
                 with decoding():
                     module = ModuleVersion(path, version)
                 if wanted(path):
@@ -285,6 +293,20 @@ class FileRows:
             return list(due)
 
         return self._database.query_separately(query)
+
+    def unproven_in_module_cache(self) -> dict[str, bool]:
+        """Map each path with an unproven file in the module cache to whether it has any proven or stored file."""
+        rows = self._read_separately(
+            "SELECT path, MAX(proven OR place = 0) FROM files WHERE kind != 'info' AND path IN"
+            " (SELECT path FROM files WHERE proven = 0 AND kind != 'info' AND place = 1) GROUP BY path"
+        )
+        return {path: bool(is_known) for path, is_known in rows}
+
+    def proven_mods(self) -> list[ModuleVersion]:
+        """Return the versions whose `.mod` has a proof, in the store or the module cache."""
+        rows = self._read_separately("SELECT DISTINCT path, version FROM files WHERE proven AND kind = 'mod'")
+        with decoding():
+            return [ModuleVersion(path, version) for path, version in rows]
 
     def postpone(self, until: Mapping[ModuleVersion, float]) -> None:
         """Exclude each module from `unproven_due` until the given Unix time."""
