@@ -184,6 +184,7 @@ class BucketWriter:
             self._position = None
         if self._checksums is not None:
             await self._checksums.link_heads()
+        await self._bucket.add_missing_aliases()
 
     async def _yield_to_builds(self) -> None:
         if not self._is_stopping:

@@ -103,7 +103,7 @@ async def test_a_larger_upload_gets_more_time(s3):
 
 
 @pytest.mark.go
-@pytest.mark.parametrize("is_from_older_release", [False])
+@pytest.mark.parametrize("is_from_older_release", [False, True])
 async def test_go_downloads_an_incompatible_version_straight_from_the_bucket(
     world, s3, tmp_path, is_from_older_release
 ):
