@@ -123,12 +123,14 @@ async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: fau
 
 
 @pytest.mark.parametrize("fault", [faults.login_page(), faults.hang()])
-async def test_login_page_or_timeout_does_not_end_the_outage(client: ProxyClient, fault: faults.Fault) -> None:
-    server, authority = await fail_to_reach(client)
+async def test_login_page_or_timeout_does_not_end_the_outage(
+    impatient_client: ProxyClient, fault: faults.Fault
+) -> None:
+    server, authority = await fail_to_reach(impatient_client)
     server.fault("", fault)
     async with server.running():
-        await client.probe(authority)
-        assert client.reachability.is_offline
+        await impatient_client.probe(authority)
+        assert impatient_client.reachability.is_offline
 
 
 async def test_failed_probe_keeps_the_node_offline(client: ProxyClient) -> None:
@@ -137,24 +139,24 @@ async def test_failed_probe_keeps_the_node_offline(client: ProxyClient) -> None:
     assert client.reachability.is_offline
 
 
-async def test_connection_from_before_an_outage_is_not_reused(client: ProxyClient) -> None:
+async def test_connection_from_before_an_outage_is_not_reused(impatient_client: ProxyClient) -> None:
     server = FakeUpstream()
     server.files = {f"/{MODULE}": b"module x\n"}
     async with server.running():
-        await client.get(server.url, MODULE, ResourceKind.MOD)
-        (authority,) = client.authorities
+        await impatient_client.get(server.url, MODULE, ResourceKind.MOD)
+        (authority,) = impatient_client.authorities
         server.fault("v2.0.0", faults.hang())
         # Two concurrent requests open two connections, one of which is then idle.
         async with trio.open_nursery() as nursery:
 
             async def hang() -> None:
                 with pytest.raises(Unreachable):
-                    await client.get(server.url, "x/@v/v2.0.0.mod", ResourceKind.MOD)
+                    await impatient_client.get(server.url, "x/@v/v2.0.0.mod", ResourceKind.MOD)
 
             nursery.start_soon(hang)
             await trio.testing.wait_all_tasks_blocked()
-            await client.get(server.url, MODULE, ResourceKind.MOD)
+            await impatient_client.get(server.url, MODULE, ResourceKind.MOD)
         before = server.connections
-        client.reachability.succeeded(authority, now=trio.current_time())
-        await client.get(server.url, MODULE, ResourceKind.MOD)
+        impatient_client.reachability.succeeded(authority, now=trio.current_time())
+        await impatient_client.get(server.url, MODULE, ResourceKind.MOD)
         assert server.connections == before + 1
