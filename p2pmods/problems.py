@@ -5,9 +5,21 @@ Text is for people and may change, so a decision depends only on `code` or on th
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 HINT: Final = "\nhint: "  # Separates a message from its advice in output, logs and responses.
+
+
+class Code(StrEnum):
+    """The kinds of problem on which a decision depends. The values appear in JSON, so they must not change."""
+
+    TURNED_OFF = "turned-off"  # The user has turned a feature off.
+    METERED = "metered"  # Uploads are suspended on a metered connection.
+    OTHER_SECRET = "other-secret"  # noqa: S105 (The node at an address does not have this swarm's secret.)
+    LAN_BLOCKED = "lan-blocked"  # macOS seems to deny access to the local network.
+    CERTIFICATE_UNTRUSTED = "certificate-untrusted"
+    CERTIFICATE_DATES = "certificate-dates"  # A certificate has expired or is not valid yet.
 
 
 class Problem(NamedTuple):

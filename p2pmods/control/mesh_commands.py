@@ -8,6 +8,7 @@ import trio
 
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.mesh.report import merged_peer_reports, mesh_report, peer_reports
+from p2pmods.problems import Problem
 from p2pmods.protocol.transfer.messages import KINDS, GetByHash
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ class MeshCommands:
     `meshes` returns the mesh of each swarm. If there is none, `problem` says why.
     """
 
-    def __init__(self, meshes: Callable[[], list[Mesh]], problem: str | None) -> None:
+    def __init__(self, meshes: Callable[[], list[Mesh]], problem: Problem | None) -> None:
         self._meshes = meshes
         self.problem = problem
         self.paused = False  # also applies to meshes that start later
@@ -49,7 +50,8 @@ class MeshCommands:
         """Return `mesh` of the reports: the state of the node's first mesh."""
         mesh = self._first()
         if mesh is None:
-            return {"state": "off", "problem": self.problem}
+            problem = self.problem or Problem("")
+            return {"state": "off", "problem": str(problem) or None, "code": problem.code}
         return {**mesh_report(mesh), "seed": self._seed()}
 
     def peers(self) -> PeersReport:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.mesh.links.connection import OtherSecret
+from p2pmods.problems import Code
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -110,7 +113,10 @@ def _role(mesh: Mesh) -> str:
 
 
 def _unreached(mesh: Mesh) -> list[UnreachedPeer]:
-    return [{"address": str(address), "reason": reason} for address, reason in mesh.unreachable_addresses]
+    return [
+        {"address": str(at), "reason": reason, "code": Code.OTHER_SECRET if isinstance(reason, OtherSecret) else ""}
+        for at, reason in mesh.unreachable_addresses
+    ]
 
 
 def _peer_report(
@@ -162,6 +168,7 @@ def mesh_report(mesh: Mesh) -> MeshReport:
         # suspended, and "given" counts uploads.
         "unreached": _unreached(mesh),
         "reluctance": mesh.policy.suspend_reason,
+        "code": Code.METERED if mesh.policy.is_metered and mesh.policy.suspend_reason else "",
         "upload_limit": mesh.sender.rate_limiter.rate,
         "offered": len(mesh.store_advertiser),
         "given": {"files": sent.files, "bytes": sent.bytes},

@@ -1,4 +1,4 @@
-"""Problems that a node notices in its environment as it works, such as a wrong clock, for `p2pmods doctor`.
+"""Problems that a node notices in its environment as it works, such as a wrong clock, for the health checks.
 
 Everything here is derived from existing statistics. No request is made to find out.
 """
@@ -40,10 +40,13 @@ class CheckedClock:
 def health_report(upstream: UpstreamStatistics, meshes: Sequence[Mesh]) -> HealthReport:
     """Return `health` of `status --json`."""
     error = clock_error(upstream)
-    failing = {host.host: host.last_failure for host in upstream.hosts if host.last_failure is not None}
+    failing = {host.host: host for host in upstream.hosts if host.last_failure is not None}
     report: HealthReport = {
         "clock_error": None if error is None else round(error, 1),
-        "failing": [{"host": host, "reason": reason} for host, reason in failing.items()],
+        "failing": [
+            {"host": name, "reason": host.last_failure or "", "code": host.failure_code}
+            for name, host in failing.items()
+        ],
         "captive": upstream.is_captive,
     }
     if not meshes:

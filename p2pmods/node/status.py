@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods import __version__
 from p2pmods.control.get_and_check import is_now_cached
+from p2pmods.control.health import attention, find_problems, settings_report
 from p2pmods.control.verdict import go_report, verdict
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
@@ -73,6 +74,7 @@ class StatusReporter:
             "failures": [failure.to_json() for failure in failures],
             "private": core.privacy.to_json(),
             "serves_remote": not config.listen.is_loopback,
+            "settings": settings_report(config),
             "rules": core.rules.report(),
             "share": None if share is None else share.report(),
             "health": health_report(upstream, core.swarms.meshes()),
@@ -89,6 +91,7 @@ class StatusReporter:
             report["bucket"] = bucket
         if (https := commands.https_report()) is not None:
             report["https"] = https
-        report["go"] = go_report(config.data, self._saved_go_settings.get("GOPROXY"), self.context.url)
-        report["verdict"] = verdict(report, report["go"])
+        go = self._saved_go_settings
+        report["go"] = go_report(config.data, go.get("GOPROXY"), self.context.url, go.get("GONOPROXY"))
+        report["verdict"] = verdict(report, attention(find_problems(report)))
         return report

@@ -14,10 +14,11 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Restarts, Retry
 from p2pmods.concurrency.supervision import OnceTaskStatus, error_boundary
 from p2pmods.config.joined_swarms import Memberships, read_memberships
-from p2pmods.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError
+from p2pmods.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError, problem_of
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.problems import Code, Problem
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
     FAILING,
@@ -64,22 +65,28 @@ def has_custom_sumdb(config: Config) -> bool:
     return config.sumdb is not None and not config.sumdb.is_public
 
 
-def mesh_disabled_reason(config: Config, memberships: Memberships | None = None) -> str | None:
+def mesh_disabled_reason(config: Config) -> str | None:
+    """Return `mesh_problem` as a message."""
+    return str(problem) if (problem := mesh_problem(config)) else None
+
+
+def mesh_problem(config: Config, memberships: Memberships | None = None) -> Problem | None:
     """Return why the node runs no mesh, or None if it runs one. `memberships` default to the saved ones."""
     if not config.mesh:
-        return MESH_OFF
+        return Problem(MESH_OFF, code=Code.TURNED_OFF)
     if config.sumdb is None:
-        return SUMDB_OFF
+        return Problem(SUMDB_OFF, code=Code.TURNED_OFF)
     try:
         memberships = memberships or read_memberships(config)
     except UserError as error:
-        return str(error) if config.swarm.secret is None else None
+        return problem_of(error) if config.swarm.secret is None else None
     if memberships.teams:
         return None
     if has_custom_sumdb(config):
-        return f"{CUSTOM_SUMDB}\nhint: create a team with `{suggest('swarm create NAME')}`, or join one"
+        return Problem(CUSTOM_SUMDB, f"create a team with `{suggest('swarm create NAME')}`, or join one")
     if not memberships.public:
-        return f"{NO_SWARM}\nhint: join a team, or rejoin the public swarm with `{suggest('swarm join public')}`"
+        advice = f"join a team, or rejoin the public swarm with `{suggest('swarm join public')}`"
+        return Problem(NO_SWARM, advice, Code.TURNED_OFF)
     return None
 
 

@@ -41,7 +41,7 @@ from p2pmods.node.swarm_runner import (
     CUSTOM_SUMDB,
     SwarmRunner,
     has_custom_sumdb,
-    mesh_disabled_reason,
+    mesh_problem,
     swarm_identity,
 )
 from p2pmods.store.datadir.fs import make_directories, remove_tree
@@ -108,8 +108,8 @@ class Swarms:
         self._runners: list[SwarmRunner] = []
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
-        self.problem = mesh_disabled_reason(config)  # why the node runs no mesh, or None; teams are saved even then
-        self.commands = MeshCommands(self.meshes, self.problem)
+        self.commands = MeshCommands(self.meshes, why_off := mesh_problem(config))
+        self.problem = str(why_off) if why_off else None  # why the node runs no mesh; teams are saved even then
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
 
@@ -322,7 +322,8 @@ class Swarms:
             await trio.to_thread.run_sync(memberships.write, self._config.data)
             await trio.to_thread.run_sync(self._privacy.set_shared, shared)
         self._memberships = memberships
-        self.problem = self.commands.problem = mesh_disabled_reason(self._config, memberships)
+        self.commands.problem = why_off = mesh_problem(self._config, memberships)
+        self.problem = str(why_off) if why_off else None
 
     async def _apply(self, memberships: Memberships, required: SwarmSetting | None = None) -> None:
         """Save `memberships` and update the meshes. Raises UserError."""

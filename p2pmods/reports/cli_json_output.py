@@ -39,7 +39,8 @@ class DoctorCheck(TypedDict):
     """The result of one check."""
 
     name: str
-    ok: bool  # False if the check found a problem
+    ok: bool  # False if the check failed
+    severity: str  # "passed", "skipped", "notice" or "failed"
     checked: bool  # False if there was nothing to check, or no way to check it
     text: str
     cure: str | None  # the suggested fix

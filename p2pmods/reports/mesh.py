@@ -38,6 +38,7 @@ class UnreachedPeer(TypedDict):
 
     address: str
     reason: str
+    code: NotRequired[str]  # a `problems.Code`, or empty
 
 
 class SeedReport(TypedDict):
@@ -56,6 +57,7 @@ class MeshReport(TypedDict):
 
     state: str  # "on", "paused" or "off"
     problem: str | None  # why the mesh is off
+    code: NotRequired[str]  # the `problems.Code` of `problem` or `reluctance`, or empty
     swarm: NotRequired[str]
     database: NotRequired[str]
     role: NotRequired[str]  # "director" (accepts connections and keeps part of the index) or "leaf"

@@ -105,10 +105,11 @@ class FailingHost(TypedDict):
 
     host: str
     reason: str
+    code: NotRequired[str]  # a `problems.Code`, or empty
 
 
 class HealthReport(TypedDict):
-    """Problems in the node's environment, for `p2pmods doctor`. The optional keys need a mesh."""
+    """Problems in the node's environment. The optional keys need a mesh."""
 
     clock_error: float | None  # seconds by which the local clock is ahead of the upstream's
     failing: list[FailingHost]
@@ -151,6 +152,17 @@ class GoReport(TypedDict):
     set_up: bool  # whether `p2pmods setup` has been run and not undone
     uses_node: bool  # whether the node is the first entry of GOPROXY
     strict: bool  # whether it is the only entry
+    exposes_private: NotRequired[bool]  # whether GONOPROXY routes private paths to the node, but GOPROXY does not
+
+
+class SettingsReport(TypedDict, total=False):
+    """What the health checks need to know about the node's settings."""
+
+    sumdb: bool  # whether there is a checksum database
+    cooldown: bool
+    signers: bool
+    detects_metered: bool  # whether `metered` is left to detection
+    invite_addresses: list[str]  # the peer addresses that only invites list
 
 
 class AttentionItem(TypedDict):
@@ -194,6 +206,7 @@ class StatusReport(TypedDict):
     alarms: list[AlarmSummary]
     trouble: str | None  # why new files are not being cached
     build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
+    settings: NotRequired[SettingsReport]
     go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
     verdict: NotRequired[VerdictReport]  # likewise
     starts_on_demand: NotRequired[bool]  # only in `status --json`: stopped, but the next request starts the node

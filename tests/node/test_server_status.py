@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import time
 
-from p2pmods.cli.doctor.node_checks import check_https
 from p2pmods.cli.report.status_summary import summary_lines
-from p2pmods.control.verdict import verdict
+from p2pmods.control.health import find_problems
 from tests.httpd.test_tls import issue
 from tests.world import open_world
 
@@ -20,7 +19,5 @@ async def test_a_server_is_healthy_until_its_certificate_expires(tmp_path):
         report = await server.status()
     assert report["verdict"]["ok"]
     assert any("https://127.0.0.1:" in line for line in summary_lines(report, "", bypasses_teams=False))
-    assert check_https(report["https"]).remedy is None
     report["https"]["expires"] = time.time() - 1
-    (problem,) = verdict(report, report["go"])["attention"]
-    assert problem["text"] == check_https(report["https"]).text == "the HTTPS certificate has expired"
+    assert [problem.text for problem in find_problems(report)] == ["the HTTPS certificate has expired"]

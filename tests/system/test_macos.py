@@ -9,9 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2pmods.cli.doctor.node_checks import check_mdns, check_peers
 from p2pmods.cli.service.managers import service_manager
+from p2pmods.control.health import find_problems
 from p2pmods.system import macos
+from tests.cli.commands.test_doctor import make_report
 from tests.mesh.discovery.test_mdns import announced, loopback_addresses, next_hint, tag  # noqa: F401 - a fixture
 from tests.polling import wait_until
 
@@ -31,7 +32,8 @@ async def test_doctor_names_the_permission_and_discovery_works_once_granted(monk
     monkeypatch.setattr(macos, "socket", SimpleNamespace(**vars(socket) | {"socket": Denied}))
     async with announced(tag, 4001) as (ann, _):
         await wait_until(lambda: ann.statistics().problem)
-        assert "Privacy & Security > Local Network" in str(check_mdns({"mdns": True}, ann.statistics().problem))
+        (problem,) = find_problems(make_report(health__mdns=ann.statistics().problem))
+        assert "Privacy & Security > Local Network" in problem.advice
         monkeypatch.setattr(macos, "socket", socket)
         ann.on_network_changed(loopback_addresses(4001))
         async with announced(tag, 4002) as (_, bobs_id):
@@ -41,6 +43,6 @@ async def test_doctor_names_the_permission_and_discovery_works_once_granted(monk
 @pytest.mark.parametrize(("release", "is_mentioned"), [("23.6.0", False), ("24.0.0", True), ("25.1.0", True)])
 def test_permission_is_mentioned_only_from_macos_15(monkeypatch, release, is_mentioned):
     simulate_macos(monkeypatch, release)
-    mesh = {"unreached": [{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}]}
-    assert (macos.ALLOW_HINT in str(check_peers([mesh], [], set()))) == is_mentioned
+    report = make_report(mesh__unreached=[{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}])
+    assert (macos.ALLOW_HINT in str(find_problems(report))) == is_mentioned
     assert (macos.ALLOW_HINT in str(service_manager("darwin").advice())) == is_mentioned

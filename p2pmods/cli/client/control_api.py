@@ -13,6 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode, urlsplit
 
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
+from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import HINT, with_retry_hint
 from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
@@ -54,7 +55,7 @@ class RunningNode(TypedClient):
             raise ValueError("invalid characters in the address or token")
 
     def _get(self, path: str, query: Mapping[str, str]) -> Any:
-        return self._call("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None)
+        return add_codes(self._call("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None))
 
     def _post(self, path: str, body: object, timeout: float) -> Any:
         return self._call("POST", path, json.dumps(body).encode(), timeout)

@@ -1,37 +1,44 @@
-"""`p2pmods doctor`: check the Go settings, the disk and the node's status, and print one line for each check."""
+"""`p2pmods doctor`: print a line for each health check of `status`, and for each probe of the local machine."""
 
 from __future__ import annotations
 
 import os
 import sys
+from collections import Counter
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods import __version__
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
-from p2pmods.cli.client.version_check import restart_hint
-from p2pmods.cli.commands.status import next_step, status_report_for, with_verdict
+from p2pmods.cli.client.version_check import describe_mismatch, restart_hint
+from p2pmods.cli.commands.status import next_step, problems_of, status_report_for, with_verdict
 from p2pmods.cli.doctor.disk_checks import check_disk
-from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, go_set_command, passed, skipped
-from p2pmods.cli.doctor.node_checks import node_findings, sumdb_disabled
-from p2pmods.cli.go.goprivate import is_strict, private_route_warning, strict_mode_obstacle, team_patterns
+from p2pmods.cli.doctor.finding import go_reset_command, go_set_command, passed, skipped
+from p2pmods.cli.doctor.node_state import describe_node
+from p2pmods.cli.doctor.private_route import check_private_route
+from p2pmods.cli.go.goprivate import is_strict
 from p2pmods.cli.go.goproxy import redacted_value
+from p2pmods.cli.go.sumdb_fallback import fallback_problem
+from p2pmods.cli.report.mesh import teammates_text
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.terminal.output import HINT, FailureLine, echo, echo_json, hint_lines, plural
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import overbroad_pattern_error
-from p2pmods.control.verdict import is_untouched, teams
-from p2pmods.errors import P2pmodsError, UserError, printable
+from p2pmods.control.health import Finding, Severity, failed, find_problems, fixable, notice, team_problem
+from p2pmods.control.verdict import is_server, is_untouched, teams
+from p2pmods.errors import P2pmodsError, UserError, printable, problem_of
 from p2pmods.gocmd.run_go import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
+from p2pmods.problems import Code, Problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -45,11 +52,16 @@ if TYPE_CHECKING:
 
 NO_GO: Final = "not checked (the `go` command was not found)"
 
-# The label of each check, keyed by its name in the JSON output. A check that is not listed is shown by that name.
+# The label of each check, keyed by its name in the JSON output, in the order in which they are printed.
 _LABELS: Final = {
     "node": "Node",
     "settings": "Settings",
     "port": "Proxy port",
+    **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
+    "private": "Private modules",
+    "fallback": "Fallback",
+    "rules": "Rules",
+    "refused": "Refused versions",
     "SSL_CERT_FILE": "TLS certificates",
     "SSL_CERT_DIR": "TLS certificates",
     "disk": "Disk",
@@ -57,14 +69,17 @@ _LABELS: Final = {
     "upstream": "Upstream",
     "checksums": "Checksum database",
     "clock": "Clock",
+    "HTTPS": "HTTPS",
     "bucket": "Bucket",
     "team": "Team",
-    "private": "Private modules",
     "peers": "Peers",
     "firewall": "Firewall",
     "network": "LAN",
+    "mDNS": "mDNS",
+    "VPN": "VPN",
     "metered": "Uploads",
     "versions": "Versions",
+    "downloads": "Downloads",
 }
 
 
@@ -77,10 +92,10 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
         node = find_node(directory)
         status = with_verdict(status_report_for(directory), directory)
     except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
-        findings = [failed("node", str(error), f"fix this first, then run `{suggest('doctor')}` again")]
+        findings = [failed("node", problem_of(error), f"fix this first, then run `{suggest('doctor')}` again")]
         is_set_up, closing = True, list[str]()
     else:
-        findings = list(_findings(config, go, node, status))
+        findings = merge(problems_of(status, directory), list(_probes(config, go, node, status)))
         is_set_up, closing = not is_untouched(status, status["go"]), _closing_lines(status, directory)
     if as_json:
         report: DoctorReport = {"checks": list(map(_check_report, findings)), "set_up": is_set_up}
@@ -88,14 +103,15 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
     else:
         for line in format_findings(findings, sys.stdout.encoding, closing):
             echo(line)
-    return int(any(finding.remedy is not None for finding in findings))
+    return int(any(finding.severity is Severity.FAILED for finding in findings))
 
 
 def _check_report(finding: Finding) -> DoctorCheck:
     return {
         "name": finding.name,
-        "ok": finding.remedy is None,
-        "checked": finding.is_checked,
+        "ok": finding.severity is not Severity.FAILED,
+        "severity": finding.severity,
+        "checked": finding.severity is not Severity.SKIPPED,
         "text": finding.text,
         "cure": finding.remedy,
     }
@@ -111,56 +127,88 @@ def _closing_lines(status: StatusReport, data: Path) -> list[str]:
 
 
 def format_findings(findings: Sequence[Finding], encoding: str | None, closing: Sequence[str] = ()) -> list[str]:
-    """Return a line for each check, a `hint:` line below each that failed, a summary and the `closing` lines.
+    """Return a line for each check, a `hint:` line below each problem, a summary and the `closing` lines.
 
     If there are such lines, the summary does not say that all is well.
     """
-    tick, cross, dash = _result_symbols(encoding)
+    symbols = dict(zip(Severity, _result_symbols(encoding), strict=True))
     labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
     width, lines = max(map(len, labels)), list[str]()
     for label, finding in zip(labels, findings, strict=True):
-        if finding.remedy is None:
-            lines.append(f"{tick if finding.is_checked else dash} {label:{width}}  {finding.text}")
-        else:
-            lines.append(FailureLine(f"{cross} {label:{width}}  {finding.text}"))
-            lines.append(f"{' ' * (len(cross) + width)}   hint: {finding.advice}")
-    if problems := sum(finding.remedy is not None for finding in findings):
-        return [*lines, "", f"Found {plural(problems, 'problem')}.", *closing]
+        line = f"{symbols[finding.severity]} {label:{width}}  {finding.text}"
+        lines.append(FailureLine(line) if finding.severity is Severity.FAILED else line)
+        if finding.advice:
+            lines.append(f"{' ' * (len(symbols[finding.severity]) + width)}   hint: {finding.advice}")
+    counts = Counter(finding.severity for finding in findings)
+    nouns = {Severity.FAILED: "problem", Severity.NOTICE: "warning"}
+    if found := [plural(counts[severity], noun) for severity, noun in nouns.items() if counts[severity]]:
+        return [*lines, "", f"Found {' and '.join(found)}.", *closing]
     return [*lines, "", *(closing or ["No problems found."])]
 
 
-def _result_symbols(encoding: str | None) -> tuple[str, str, str]:
-    """Return the symbols for a check that passed, failed and was skipped."""
+def _result_symbols(encoding: str | None) -> Sequence[str]:
+    """Return the symbol for each severity."""
     try:
         "✓✗".encode(encoding or "ascii")
     except (UnicodeError, LookupError):
-        return "ok  ", "FAIL", "-   "
-    return "✓", "✗", "-"
+        return "ok  ", "-   ", "WARN", "FAIL"
+    return "✓-!✗"
 
 
-def _findings(
+def merge(problems: list[Finding], probes: list[Finding]) -> list[Finding]:
+    """Return the rows for the `problems` that `status` reports and for `probes`, in the order of the labels.
+
+    A probe that fails replaces the problems of its name, because it knows the exact cause. Otherwise they replace it.
+    """
+    explained = [probe for probe in probes if probe.severity is Severity.FAILED]
+    problems = [p for p in problems if not any(p.name == probe.name or p.text == probe.text for probe in explained)]
+    replaced = {problem.name for problem in problems} - {"team"}  # Each team has its own row.
+    rows = [probe for probe in probes if probe.name not in replaced or probe.remedy is not None]
+    order = {name: index for index, name in enumerate(_LABELS)}
+    return sorted([*rows, *problems], key=lambda row: order.get(row.name, len(order)))
+
+
+def _probes(
     config: Config, go: Mapping[str, str] | None, node: RunningNode | None, report: StatusReport
 ) -> Iterator[Finding]:
-    yield check_notices(config.notices)
+    yield check_notices(config.notices, go or {})
     on_demand = report["starts_on_demand"]
     yield check_port(config, node, on_demand=on_demand)
     if go is None:
         yield from (skipped(name, NO_GO) for name in ("GOPROXY", "GOFLAGS", "GOPRIVATE"))
     else:
-        yield check_goproxy(config, go, node, uses_node=report["go"]["uses_node"], on_demand=on_demand)
+        yield check_goproxy(config, go, node, state=report["go"], on_demand=on_demand)
         yield check_goflags(go)
         yield check_private(go)
-        yield from check_private_route(config.data, report["go"])
+        yield from () if is_server(report) else check_private_route(config.data, report["go"])
+        if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
+            yield notice("fallback", problem)
     yield check_certificates(os.environ)
-    yield check_disk(config.data, report["trouble"])
-    yield check_alarms(report)
-    if node is not None:
-        yield from node_findings(report, config)
-        return
-    if config.sumdb is None:
-        yield sumdb_disabled(config)
+    if not report["trouble"]:
+        yield check_disk(config.data)
+    yield passed("alarms", "none") if report["node_id"] else skipped("alarms", "not checked (no node has run yet)")
+    yield from _explain_sumdb_off(config, report)
     for team in teams(report["swarms"]):
-        yield skipped("team", f"{printable(team['name'])}: not checked (the node is not running)")
+        if node is None:
+            yield skipped("team", f"{printable(team['name'])}: not checked (the node is not running)")
+        elif report["mesh"]["state"] != "off" and team_problem(team) is None:
+            yield passed("team", f"{printable(team['name'])}: {teammates_text(team)}")
+    if node is not None and "health" not in report:
+        yield failed("versions", "the running node is older than the installed program", restart_hint(config.data))
+    elif node is not None:
+        if (version := report["version"]) is not None and version != __version__:
+            yield failed("node", describe_mismatch(version), restart_hint(config.data))
+        yield from describe_node(report)
+
+
+def _explain_sumdb_off(config: Config, report: StatusReport) -> Iterator[Finding]:
+    """Yield the remedy for a checksum database that is disabled by Go's settings, or only in the running node."""
+    for problem in find_problems(report):
+        if (problem.name, problem.code) == ("checksums", Code.TURNED_OFF):
+            if config.sumdb is not None:
+                yield failed(problem.name, problem.text, restart_hint(config.data))
+            elif "GOSUMDB" in config.origins["sumdb"]:
+                yield fixable(problem.name, problem.text, go_reset_command("GOSUMDB", "off".__eq__))
 
 
 def _go_env() -> Mapping[str, str] | None:
@@ -171,10 +219,10 @@ def _go_env() -> Mapping[str, str] | None:
         return GoSettings(os.environ).emulate_go_env()
 
 
-def check_notices(notices: tuple[str, ...]) -> Finding:
+def check_notices(notices: tuple[str, ...], go: Mapping[str, str]) -> Finding:
     """Report the first warning that `up` would print about the settings, or pass if there is none."""
-    others = [text for text in notices if "can never match a module path" not in text]  # check_private reports those.
-    if others:
+    reported = {go_pattern_problem(name, go.get(name, "")) for name in GO_NAMES}  # by `check_private`
+    if others := [text for text in notices if text not in reported]:
         return failed("settings", others[0], f"run `{suggest('config')}` to see where each setting comes from")
     return passed("settings", "valid")
 
@@ -205,17 +253,16 @@ def check_goproxy(
     go: Mapping[str, str],
     node: RunningNode | None,
     *,
-    uses_node: bool = False,
+    state: GoReport,
     on_demand: bool = False,
 ) -> Finding:
     """Check that GOPROXY is usable and, after `setup`, that it lists the running node first.
 
-    `uses_node` says that it does so although `setup` may not have been run, as inside `p2pmods run`.
-    `on_demand` says that a request starts the stopped node.
+    `state` is the same as `status` shows. `on_demand` says that a request starts the stopped node.
     """
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
     shown = printable(redacted_value(value, config), 300)
-    if go.get("GONOPROXY") == VIA_NODE and (record is None or not record.strict or value != record.written):
+    if state.get("exposes_private"):
         text = f"GONOPROXY={VIA_NODE} makes `go` send private module paths to {shown}"
         command = go_reset_command("GONOPROXY", VIA_NODE.__eq__)
         if is_strict(config.data, os.environ):  # Only this shell's variable differs from the setup.
@@ -226,11 +273,11 @@ def check_goproxy(
         return fixable(
             "GOPROXY", "GOPROXY=off disables all module downloads", go_reset_command("GOPROXY", "off".__eq__)
         )
-    if record is None and uses_node:
+    if record is None and state["uses_node"]:
         return passed("GOPROXY", "`go` uses the node first")
     if record is None:
         return skipped("GOPROXY", f"`go` uses {shown or 'its default proxy'}, not the node")
-    if value != record.written:
+    if value != record.written and not state["uses_node"]:
         text = f"`go` uses {shown} instead of the node"
         if os.environ.get("GOPROXY"):
             return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
@@ -253,12 +300,6 @@ def _check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | 
             if is_set_up
             else fixable("GOPROXY", text, suggest("setup"))
         )
-    if config.cooldown and not record.strict:
-        text = (
-            "if the cooldown hides every version of a module, "
-            "`go` falls back to the next proxy, which has no cooldown"
-        )
-        return fixable("GOPROXY", text, suggest("setup --strict"))
     return passed("GOPROXY", "`go` uses the node first")
 
 
@@ -290,36 +331,10 @@ def check_private(go: Mapping[str, str]) -> Finding:
     return passed("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "not set")
 
 
-def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
-    """Check that `go` can get the teams' private modules from teammates. Yield nothing if no team shares any."""
-    try:
-        patterns, warning = printable(str(team_patterns(data)), 300), private_route_warning(data, os.environ)
-    except UserError as error:
-        yield failed("team", str(error), "join your teams again")
-        return
-    if not patterns:
-        return
-    if warning is None and go["uses_node"]:
-        yield passed("private", f"`go` requests {patterns} from the node")
-    elif warning is None and go["set_up"]:  # `check_goproxy` reports the cause.
-        yield skipped("private", "not checked (`go` does not use the node)")
-    elif warning is not None and strict_mode_obstacle(os.environ) is not None:  # No setting of ours would fix it.
-        yield skipped("private", warning.replace(HINT, "; "))
-    else:
-        text = warning or f"`go` does not get {patterns} from teammates, because it does not use the node"
-        yield failed("private", text, f"run `{suggest('setup --strict')}`")
-
-
-def check_alarms(report: StatusReport) -> Finding:
-    if count := len(report["alarms"]):
-        return fixable("alarms", plural(count, "active alarm"), suggest("alarms"))
-    return passed("alarms", "none") if report["node_id"] else skipped("alarms", "not checked (no node has run yet)")
-
-
 def _pattern_problem(name: str, text: str) -> tuple[str, str] | None:
     """Return the problem with a list of private patterns and the probable intended value, or None if it is fine."""
     if (problem := go_pattern_problem(name, text)) is not None:
-        return problem.partition(HINT)[0], ",".join(normalize_patterns(text).patterns)
+        return Problem.parse(problem).text, ",".join(normalize_patterns(text).patterns)
     for pattern in filter(None, text.split(",")):
         if overbroad_pattern_error(pattern) is not None:
             consequence = "then bypass every proxy" if name == "GONOPROXY" else "are then neither verified nor shared"

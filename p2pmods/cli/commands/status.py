@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
+from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.refused_versions import refused_in_projects
 from p2pmods.cli.report.failures import display_name
@@ -45,6 +46,7 @@ from p2pmods.cli.terminal.output import (
     upstream_text,
 )
 from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.control.health import Finding, attention, find_problems, settings_report
 from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, verdict
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.settings import GoSettings
@@ -53,6 +55,7 @@ from p2pmods.suggested_commands import suggest
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.config import Config
     from p2pmods.reports.alarms import AlarmSummary
     from p2pmods.reports.common import TrafficReport
     from p2pmods.reports.mesh import SwarmReport
@@ -102,20 +105,29 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
     """Return `report` with `go` and `verdict` as they are in this shell, and with the swarms of a stopped node."""
     report = report.copy()
     is_stopped = report["api"] is None
-    report["swarms"] = _saved_swarms(data) if is_stopped else swarms_of(report)
-    report["go"] = go_report(data, GoSettings(os.environ).get("GOPROXY"), report["api"])
+    report["swarms"] = [] if is_stopped else swarms_of(report)
+    if "settings" not in report:  # The node is stopped or older.
+        with suppress(UserError):
+            config = load_settings({"data": str(data)}, show_notices=False)
+            report["settings"] = settings_report(config)
+            if is_stopped:
+                report["swarms"] = _saved_swarms(config)
+    go = GoSettings(os.environ)
+    report["go"] = go_report(data, go.get("GOPROXY"), report["api"], go.get("GONOPROXY"))
     report["starts_on_demand"] = is_stopped and held_address(data) is not None
-    report["verdict"] = verdict(report, report["go"])
+    report["verdict"] = verdict(report, attention(problems_of(report, data)))
     return report
 
 
-def _saved_swarms(data: Path) -> list[SwarmReport]:
-    """Return the swarms that the node will join when it starts, or none if its settings cannot be read."""
-    try:
-        config = load_settings({"data": str(data)}, show_notices=False)
-        saved = read_memberships(config)
-    except UserError:
-        return []
+def problems_of(report: StatusReport, data: Path) -> list[Finding]:
+    """Return the problems that both `status` and `doctor` report."""
+    route = () if is_server(report) else check_private_route(data, report["go"])
+    return [*find_problems(report), *(finding for finding in route if finding.remedy is not None)]
+
+
+def _saved_swarms(config: Config) -> list[SwarmReport]:
+    """Return the swarms that the node will join when it starts. Raises UserError."""
+    saved = read_memberships(config)
     is_public = saved.public and config.mesh and config.sumdb is not None and config.sumdb.is_public
     patterns = [(PUBLIC, "")] * is_public + [(name, str(team.patterns)) for name, team in saved.teams.items()]
     return [{"name": name, "members": 0, "address": None, "patterns": text} for name, text in patterns]
@@ -150,7 +162,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
         "Traffic (all time)": _traffic_rows(report),
         "Today": [("Saved", saved_text(report))],
     }
-    footer = [line for line in problem_lines(report["verdict"]["attention"]) if "status --verbose" not in line]
+    footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
     return [
         report["verdict"]["text"],
@@ -315,7 +327,7 @@ def _failure_lines(failures: list[FailureReport]) -> list[str]:
         newest.setdefault(display_name(failure["name"]).removesuffix("/go.mod"), failure)
     rows = [(ago(failure["at"]), name, _cause(failure)) for name, failure in list(newest.items())[:MAX_SHOWN]]
     head, *lines = table([("TIME", "REQUEST", "ERROR"), *rows], indent="  ")
-    advice = hint_lines(*(printable(failure.get("advice", "").removeprefix("hint: "), 300) for failure in failures))
+    advice = hint_lines(*(printable(failure.get("advice", ""), 300) for failure in failures))
     return ["", "Recent failures", head, *map(FailureLine, lines), *advice]
 
 

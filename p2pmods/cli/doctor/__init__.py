@@ -1,6 +1,5 @@
 """The checks of `p2pmods doctor`.
 
-Start with `finding.py`, which defines the result of a check. `node_checks.py` examines a running node's status and
-`disk_checks.py` the data directory's disk. `cli/commands/doctor.py` runs them, along with its own checks of the Go
-settings.
+The checks of a status report are in `control/health.py`, and `node_state.py` words the rows of those that pass. The
+other modules here and `cli/commands/doctor.py` probe what only a command can see, such as its shell's Go settings.
 """

@@ -7,10 +7,9 @@ import tempfile
 import time
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.doctor.finding import Finding, failed, passed
+from p2pmods.cli.doctor.finding import passed
 from p2pmods.cli.terminal.output import size
-from p2pmods.control.verdict import DISK_HINT
-from p2pmods.errors import printable
+from p2pmods.control.health import DISK_HINT, Finding, failed
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import network_file_system_type, sync
 
@@ -21,10 +20,8 @@ MIN_FREE_BYTES: Final = 1 << 30  # Free bytes below which the disk counts as ful
 MAX_WRITE_DURATION: Final = 0.5  # Seconds allowed to write and sync a small file. A hard disk needs a few hundredths.
 
 
-def check_disk(data: Path, write_problem: str | None) -> Finding:
-    """Check the disk of `data`. `write_problem` is the reason why the store cannot write, as `status` reports it."""
-    if write_problem is not None:
-        return failed("disk", printable(write_problem, 500), DISK_HINT)
+def check_disk(data: Path) -> Finding:
+    """Check the disk of `data`."""
     existing = next(path for path in (data, *data.parents) if path.is_dir())
     if (kind := network_file_system_type(existing)) is not None:
         text = f"{data} is on a network file system ({kind}), which is slow and has unreliable locking"

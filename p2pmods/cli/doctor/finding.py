@@ -1,12 +1,11 @@
-"""The result of one `p2pmods doctor` check, and the shell commands that fix Go settings."""
+"""The rows of `p2pmods doctor` that report no problem, and the shell commands that fix Go settings."""
 
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.terminal.output import HINT
+from p2pmods.control.health import Finding, Severity
 from p2pmods.errors import UserError
 from p2pmods.gocmd.run_go import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
@@ -18,45 +17,14 @@ if TYPE_CHECKING:
 _DEFAULTS: Final = {"GOPROXY": "direct", "GOSUMDB": "sum.golang.org"}
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """The result of one check.
-
-    `remedy` is None if the check found no problem. Otherwise it is advice, or a bare shell command if `is_command` is
-    set. `is_checked` is False if there was nothing to check, or no way to check it.
-    """
-
-    name: str
-    text: str
-    remedy: str | None
-    is_command: bool = False
-    is_checked: bool = True
-
-    @property
-    def advice(self) -> str | None:
-        """The text of the `hint:` line."""
-        return f"run `{self.remedy}`" if self.is_command else self.remedy
-
-
 def passed(name: str, text: str) -> Finding:
     """Return a check that passed."""
-    return Finding(name, text, None)
+    return Finding(name, text, Severity.PASSED)
 
 
 def skipped(name: str, text: str) -> Finding:
     """Return a check that neither passed nor failed. `text` says why."""
-    return Finding(name, text, None, is_checked=False)
-
-
-def failed(name: str, text: str, remedy: str) -> Finding:
-    """Return a failed check. If `text` has a `hint:` line of its own, that replaces `remedy`."""
-    problem, _, advice = text.partition(HINT)
-    return Finding(name, problem, advice or remedy)
-
-
-def fixable(name: str, text: str, command: str) -> Finding:
-    """Return a failed check that one shell command fixes."""
-    return Finding(name, text, command, is_command=True)
+    return Finding(name, text, Severity.SKIPPED)
 
 
 def go_set_command(name: str, value: str) -> str:

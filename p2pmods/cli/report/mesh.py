@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_labels import read_names, short_id, with_names
+from p2pmods.control.health import UNREACHABLE_PEER_HINT, team_problem
 from p2pmods.control.verdict import PUBLIC as PUBLIC
-from p2pmods.control.verdict import team_problem, teams
+from p2pmods.control.verdict import teams
 from p2pmods.errors import printable
+from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -26,9 +28,7 @@ if TYPE_CHECKING:
 MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")
 NOT_RUNNING: Final = "the node is not running"
-UNREACHABLE_PEER_HINT: Final = (
-    "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
-)
+
 _SOURCE_NAMES: Final = {
     "store": "the cache",
     "module-cache": "Go's module cache",
@@ -82,6 +82,11 @@ def peer_names_text(peers: Sequence[PeerSummary | SwarmMember]) -> str:
     return ", ".join(named) + f" and {more:,} more" * bool(more) if named else ""
 
 
+def mesh_off_reason(mesh: MeshReport) -> Problem:
+    """Return why peer sharing is off, safe to print."""
+    return Problem(*split_hint(mesh["problem"] or ""))
+
+
 def online_peers(peers: Sequence[PeerSummary]) -> list[PeerSummary]:
     """Return the peers that are online."""
     return [peer for peer in peers if peer["state"] in ONLINE_STATES]
@@ -126,7 +131,7 @@ def mesh_rows(report: StatusReport | PeersReport, address: str | None) -> list[t
     """
     mesh, swarms = report["mesh"], swarms_of(report)
     if mesh["state"] == "off":
-        return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
+        return [("Peer sharing", f"off: {mesh_off_reason(mesh).text}")]
     swarms[0] = {**swarms[0], "address": swarms[0]["address"] or address}
     addresses = [_address_text(swarm, is_named=len(swarms) > 1) for swarm in swarms if swarm["address"]]
     unreachable = dict.fromkeys(line for swarm in swarms for line in unreachable_lines(swarm))
@@ -156,12 +161,12 @@ def mesh_advice(report: StatusReport | PeersReport) -> list[str]:
     """Return what the user can do about the state that `mesh_rows` shows."""
     mesh, swarms, advice = report["mesh"], swarms_of(report), []
     if mesh["state"] == "off":
-        return [split_hint(mesh["problem"] or "")[1]]
+        return [mesh_off_reason(mesh).hint]
     if mesh["state"] == "paused":
         advice.append(resume_hint())
     has_mdns: bool = mesh.get("mdns", True)
     if problems := list(filter(None, map(team_problem, teams(swarms)))):
-        advice += [problem["hint"] for problem in problems]
+        advice += [problem.hint for problem in problems]
     elif any(map(unreachable_lines, swarms)):
         advice.append(UNREACHABLE_PEER_HINT)
     elif not online_peers(all_peers(report)):

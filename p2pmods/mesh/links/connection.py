@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import ssl
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -23,6 +24,12 @@ if TYPE_CHECKING:
 
 _WRITE_SIZE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them
 _MIN_WAKE_WINDOW: Final = 64 << 10  # bytes of flow-control window that are worth waking a blocked sender for
+
+
+class OtherSecret(str):
+    """The reason for a handshake that failed as it does when the peer has another secret, or is in another swarm."""
+
+    __slots__ = ()
 
 
 class LinkOwner(Protocol):
@@ -149,13 +156,14 @@ class Link:
                 while not self.mux.is_open and await self._read():
                     pass
             except OSError as error:
-                self.end(describe_connection_error(error))
+                reason = describe_connection_error(error)
+                self.end(OtherSecret(reason) if isinstance(error, ssl.SSLCertVerificationError) else reason)
             except PeerError as error:
                 self.end(error.reason)
         if scope.cancelled_caught:
             self.end("timed out")
         elif not self.mux.is_open:
-            self.end("connection closed during the handshake (the peer may be in a different swarm)")
+            self.end(OtherSecret("connection closed during the handshake (the peer may be in a different swarm)"))
         else:
             self._owner.opened(self)
             self.opened.set()

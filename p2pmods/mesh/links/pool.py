@@ -16,7 +16,7 @@ from p2pmods.errors import PeerError, PeerRefused, PeerTimeout
 from p2pmods.httpd.listening import accept_from
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.admission import Admission, LinkTable
-from p2pmods.mesh.links.connection import Link
+from p2pmods.mesh.links.connection import Link, OtherSecret
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
@@ -427,7 +427,7 @@ class Links:
         # The peer sets the protocol name before it is authenticated, so the name counts only after the handshake.
         if link.is_secure and _is_former(link):
             self.is_secret_stale = True
-            raise PeerError(expect or str(endpoint), STALE_SECRET_REASON)
+            raise PeerError(expect or str(endpoint), OtherSecret(STALE_SECRET_REASON))
         raise PeerError(expect or str(endpoint), link.reason)
 
     async def _listen(self) -> None:

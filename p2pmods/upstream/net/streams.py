@@ -20,6 +20,7 @@ from typing import Final, Protocol
 import trio
 
 from p2pmods.errors import describe_error
+from p2pmods.problems import Code
 from p2pmods.protocol.wire.tls import TlsMachine
 
 READ_SIZE: Final = 256 << 10
@@ -189,12 +190,23 @@ def _new_buffer() -> memoryview:
     return memoryview(mmap.mmap(-1, READ_SIZE))
 
 
-def root_cause_message(error: BaseException) -> str:
-    """Return the message of the operating system or OpenSSL error that is the root cause of `error`."""
+def _root_cause(error: BaseException) -> BaseException:
     while error.__cause__ is not None:
         error = error.__cause__
-    if isinstance(error, BaseExceptionGroup):
-        return root_cause_message(error.exceptions[0])
+    return _root_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+def certificate_code(error: BaseException) -> str:
+    """Return the `Code` for an error that a server's certificate caused, or "" for any other."""
+    if not isinstance(cause := _root_cause(error), ssl.SSLCertVerificationError):
+        return ""
+    is_untimely = getattr(cause, "verify_code", None) in (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID and _HAS_EXPIRED
+    return Code.CERTIFICATE_DATES if is_untimely else Code.CERTIFICATE_UNTRUSTED
+
+
+def root_cause_message(error: BaseException) -> str:
+    """Return the message of the operating system or OpenSSL error that is the root cause of `error`."""
+    error = _root_cause(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS certificate verification failed: {getattr(error, 'verify_message', error)}"
     text = describe_error(TimeoutError() if isinstance(error, trio.TooSlowError) else error)

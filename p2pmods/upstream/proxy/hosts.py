@@ -16,7 +16,7 @@ from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.waiting_clients import waiting_client_check
 from p2pmods.errors import NotFound
 from p2pmods.upstream.errors import UpstreamFailed
-from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT
+from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT, certificate_code
 from p2pmods.upstream.proxy.link import LinkEstimate
 
 if TYPE_CHECKING:
@@ -38,7 +38,8 @@ class HostStatistics:
     - `requests` counts files, `received` counts bytes, and `retries` counts attempts after the first.
     - `errors` counts the requests that failed with anything but "not found".
     - `error_statuses` counts those errors by HTTP status. The key is None if there was no usable response.
-    - `last_failure` is the reason why the most recent request failed, or None if it succeeded.
+    - `last_failure` is the reason why the most recent request failed, or None if it succeeded. `failure_code` is
+      its `problems.Code`, if it has one.
     - `last_success` is a Unix time.
     - `clock_error` is the number of seconds by which this machine's clock is ahead of the host's, or None if the host
       has not sent a date yet.
@@ -53,6 +54,7 @@ class HostStatistics:
     clock_error: float | None = None
     errors: int = 0
     error_statuses: dict[int | None, int] = field(default_factory=dict)
+    failure_code: str = ""
 
 
 class RequestSlots:
@@ -199,6 +201,7 @@ class UpstreamHost:
         self._errors: Counter[int | None] = Counter()
         self._log = FailureLog("upstream request failed", "upstream recovered")
         self._last_failure: str | None = None
+        self._failure_code = ""
         self._last_success: float | None = None
         self._clock_error: float | None = None
 
@@ -237,7 +240,7 @@ class UpstreamHost:
     def failed(self, error: SourceError) -> None:
         """Record that a request for a file has failed."""
         self._failures += 1
-        self._last_failure = error.reason
+        self._last_failure, self._failure_code = error.reason, certificate_code(error)
         if not isinstance(error, NotFound):
             self._errors[error.attempts[-1].status if isinstance(error, UpstreamFailed) else None] += 1
             self._log.failed(error.reason, upstream=self._authority)
@@ -254,4 +257,5 @@ class UpstreamHost:
             self._clock_error,
             self._errors.total(),
             dict(self._errors),
+            self._failure_code,
         )

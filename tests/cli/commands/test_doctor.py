@@ -8,7 +8,6 @@ import re
 import socket
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -17,14 +16,19 @@ import pytest
 import trio
 
 from p2pmods import __version__
-from p2pmods.cli.commands.doctor import check_goproxy, check_private_route
+from p2pmods.cli.client.older_nodes import add_codes
+from p2pmods.cli.commands.doctor import check_goproxy, merge
 from p2pmods.cli.doctor import disk_checks
 from p2pmods.cli.doctor.disk_checks import check_disk
-from p2pmods.cli.doctor.node_checks import node_findings
+from p2pmods.cli.doctor.node_state import describe_node
+from p2pmods.cli.doctor.private_route import check_private_route
+from p2pmods.cli.report.mesh import swarms_of
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
+from p2pmods.control.health import Finding, Severity, find_problems, settings_report
+from p2pmods.control.verdict import go_report
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.system.files import network_file_system_type
 from tests.cli.runner import p2pmods_in_process
@@ -34,7 +38,6 @@ from tests.config.teams import write_joined_swarms
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from p2pmods.cli.doctor.finding import Finding
     from p2pmods.config import Config
 
 GO_DEFAULTS = {"GOPROXY": "https://proxy.example,direct", "GOSUMDB": "sum.golang.org", "GOFLAGS": ""}
@@ -190,15 +193,18 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     config = make_config(home)
     node: Any = SimpleNamespace(api="http://127.0.0.1:3070")
     other_node: Any = SimpleNamespace(api="http://127.0.0.1:4000")
-    go_settings = {"GOPROXY": "http://127.0.0.1:3070|direct"}
-    assert check_goproxy(config, go_settings, node).remedy is None
-    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, go_settings, None).remedy or "")
-    assert "`p2pmods stop`" in (check_goproxy(config, go_settings, other_node).remedy or "")
-    assert (
-        check_goproxy(make_config(home, listen="127.0.0.1:4000"), go_settings, other_node).remedy == "p2pmods setup"
-    )
-    assert check_goproxy(config, {"GOPROXY": "direct"}, node).remedy == "p2pmods setup"
-    assert check_goproxy(make_config(home, cooldown="7d"), go_settings, node).remedy == "p2pmods setup --strict"
+    written = "http://127.0.0.1:3070|direct"
+
+    def remedy(config: Config, goproxy: str, node: Any) -> str:
+        state = go_report(home, goproxy, node and node.api)
+        return check_goproxy(config, {"GOPROXY": goproxy}, node, state=state).remedy or ""
+
+    assert not remedy(config, written, node)
+    assert not remedy(config, "http://127.0.0.1:3070|https://proxy.example", node), "`status` accepts it too."
+    assert re.search("`p2pmods up`.*`p2pmods service install`", remedy(config, written, None))
+    assert "`p2pmods stop`" in remedy(config, written, other_node)
+    assert remedy(make_config(home, listen="127.0.0.1:4000"), written, other_node) == "p2pmods setup"
+    assert remedy(config, "direct", node) == "p2pmods setup"
 
 
 @pytest.mark.skipif(sys.platform == "darwin", reason="strict mode does not route private modules on macOS")
@@ -213,11 +219,11 @@ def test_private_modules_that_go_cannot_get_from_the_team_are_reported(
     monkeypatch.setenv("GOPRIVATE", "corp.example")
     assert "setup --strict" in (check()[0].remedy or "")
     monkeypatch.setenv("GONOPROXY", "p2pmods")
-    assert (check()[0].remedy, check()[0].is_checked) == (None, True)
+    assert check()[0].severity is Severity.PASSED
     assert check(uses_node=False)[0].remedy is not None
     monkeypatch.setenv("GONOPROXY", "corp.example")
     assert "you have set GONOPROXY" in check()[0].text
-    assert not check()[0].is_checked
+    assert check()[0].severity is Severity.SKIPPED
 
 
 def make_config(data: Path, **settings: str) -> Config:
@@ -227,13 +233,20 @@ def make_config(data: Path, **settings: str) -> Config:
 def make_report(**changes: Any) -> dict[str, Any]:
     """Return the status of a node that has run for a minute. Names in `changes` separate nested keys with `__`."""
     report: dict[str, Any] = {
+        "api": "http://127.0.0.1:3070",
+        "go": {"set_up": True, "uses_node": True, "strict": False},
+        "settings": {"detects_metered": True},
+        "alarms": [],
+        "failures": [],
+        "trouble": None,
         "uptime_s": 60.0,
         "peer": "10.0.0.5:3071",
         "held": {"unproven": 3},
         "upstream": {"state": "online"},
-        "sumdb": {"name": "sum.golang.org", "state": "ok"},
+        "sumdb": {"name": "sum.golang.org", "state": "ok", "problem": None},
         "mesh": {
             "state": "on",
+            "problem": None,
             "swarm": "public",
             "role": "director",
             "mdns": True,
@@ -261,11 +274,15 @@ def make_report(**changes: Any) -> dict[str, Any]:
         for part in parts:
             parent = parent[part]
         parent[last] = value
-    return report
+    return add_codes(report) | {"swarms": swarms_of(report)}  # It has no codes, like that of an older node.
 
 
-def failures_in(report: dict[str, Any], config: Config) -> list[Finding]:
-    return [finding for finding in node_findings(report, config) if finding.remedy is not None]
+def rows_of(report: dict[str, Any]) -> list[Finding]:
+    return merge(find_problems(report), list(describe_node(report)))
+
+
+def failures_in(report: dict[str, Any]) -> list[Finding]:
+    return [finding for finding in rows_of(report) if finding.severity is Severity.FAILED]
 
 
 INSPECTED = [{"host": "proxy.example:443", "reason": "certificate verify failed: self-signed certificate in chain"}]
@@ -284,7 +301,7 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
             "HTTPS_PROXY",
         ),
         ({"sumdb__state": "frozen"}, "checksums", "p2pmods alarms"),
-        ({"sumdb__state": "off"}, "checksums", "p2pmods stop"),
+        ({"sumdb__state": "off"}, "checksums", "p2pmods config"),
         ({"sumdb__state": "unreached"}, "checksums", "mirror"),
         ({"health__clock_error": -4000.0}, "clock", "time synchronization"),
         ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "peer address"),
@@ -300,32 +317,30 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"mesh__reluctance": "the connection is metered"}, "metered", "--metered no"),
         ({"health__outdated": ["fpqapaj7xx"]}, "versions", "upgrade"),
         ({"mesh": {"state": "off", "problem": "another database"}}, "peers", "p2pmods config"),
-        ({"health": None}, "versions", "p2pmods stop"),
-        ({"version": "9.9"}, "node", "p2pmods stop"),
+        ({"trouble": "No space left on device"}, "disk", "free up"),
+        ({"settings__cooldown": True}, "GOPROXY", "p2pmods setup --strict"),
+        ({"go__exposes_private": True}, "GOPROXY", "p2pmods doctor"),
     ],
 )
-def test_each_problem_in_the_node_status_has_a_remedy(
-    changes: dict[str, Any], name: str, remedy: str, home: Path
-) -> None:
-    config = make_config(home)
-    assert failures_in(make_report(), config) == []
-    [finding] = failures_in(make_report(**changes), config)
+def test_each_problem_in_the_node_status_has_a_remedy(changes: dict[str, Any], name: str, remedy: str) -> None:
+    assert failures_in(make_report()) == []
+    [finding] = failures_in(make_report(**changes))
     assert finding.name == name
     assert remedy in (finding.remedy or "")
 
 
-def test_deliberate_or_transient_states_are_not_problems(home: Path) -> None:
-    config = make_config(home)
-    assert failures_in(make_report(mesh__role="leaf", uptime_s=5.0), config) == []
-    assert failures_in(make_report(mesh__role="leaf", peers=[], swarms=[{**PUBLIC, "members": 0}]), config) == []
-    assert failures_in(make_report(mesh__reluctance="the battery is at 20 %"), config) == []
-    metered = replace(config, metered=True)
-    assert failures_in(make_report(mesh__reluctance="the connection is metered"), metered) == []
-    off = make_report(mesh={"state": "off", "problem": "switched off"})
-    assert failures_in(off, replace(config, mesh=False)) == []
+def test_deliberate_or_transient_states_are_not_problems() -> None:
+    assert failures_in(make_report(mesh__role="leaf", uptime_s=5.0)) == []
+    assert failures_in(make_report(mesh__role="leaf", peers=[], swarms=[{**PUBLIC, "members": 0}])) == []
+    assert failures_in(make_report(mesh__reluctance="the battery is at 20 %")) == []
+    assert (
+        failures_in(make_report(mesh__reluctance="the connection is metered", settings__detects_metered=False)) == []
+    )
+    assert failures_in(make_report(mesh={"state": "off", "problem": "reworded", "code": "turned-off"})) == []
+    assert failures_in(make_report(mesh={"state": "off", "problem": "`--no-mesh` or `mesh = false` is set"})) == []
 
 
-def test_checks_that_need_a_peer_or_the_upstream_are_not_ticked_without_one(home: Path) -> None:
+def test_checks_that_need_a_peer_or_the_upstream_are_not_ticked_without_one() -> None:
     report = make_report(
         peers=[],
         swarms=[{**PUBLIC, "members": 0}],
@@ -334,7 +349,7 @@ def test_checks_that_need_a_peer_or_the_upstream_are_not_ticked_without_one(home
         held__unproven=0,
         health__clock_error=None,
     )
-    ticked = {finding.name for finding in node_findings(report, make_config(home)) if finding.is_checked}
+    ticked = {finding.name for finding in rows_of(report) if finding.severity is Severity.PASSED}
     assert ticked == {"mDNS", "VPN", "metered"}
 
 
@@ -342,7 +357,7 @@ def test_absent_author_of_the_invite_is_no_problem_while_another_teammate_is_onl
     write_joined_swarms(home, [PrivateSwarm("office", bytes(32), (Address("10.0.0.9", 3072),))])
     unreached = [{"address": "10.0.0.9:3072", "reason": "timed out"}]
     report = make_report(mesh__swarm="office", mesh__unreached=unreached, swarms=[OFFICE])
-    assert failures_in(report, make_config(home)) == []
+    assert failures_in(report | {"settings": settings_report(make_config(home))}) == []
 
 
 @pytest.mark.posix("a table of mounts")
@@ -355,26 +370,23 @@ def test_network_file_system_is_distinguished_from_local_mounts_below_it(tmp_pat
 
 
 def test_full_slow_or_unwritable_disk_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert check_disk(tmp_path, None).remedy is None
-    assert check_disk(tmp_path / "not yet" / "there", None).remedy is None
-    assert "free up" in (check_disk(tmp_path, "No space left on device").remedy or "")
+    assert check_disk(tmp_path).remedy is None
+    assert check_disk(tmp_path / "not yet" / "there").remedy is None
     monkeypatch.setattr(disk_checks, "time_small_write", lambda _: 3.0)
-    assert "took 3.0 s" in check_disk(tmp_path, None).text
+    assert "took 3.0 s" in check_disk(tmp_path).text
 
     def unwritable(_: Path) -> float:
         raise PermissionError(13, os.strerror(13))
 
     monkeypatch.setattr(disk_checks, "time_small_write", unwritable)
-    assert "cannot write" in check_disk(tmp_path, None).text
+    assert "cannot write" in check_disk(tmp_path).text
     monkeypatch.setattr(disk_checks.shutil, "disk_usage", lambda _: SimpleNamespace(free=10_000_000))
-    assert "only 10 MB" in check_disk(tmp_path, None).text
+    assert "only 10 MB" in check_disk(tmp_path).text
 
 
-def test_versions_check_names_peers_with_other_or_outdated_versions(home: Path) -> None:
+def test_versions_check_names_peers_with_other_or_outdated_versions() -> None:
     def versions(report: dict[str, Any]) -> str:
-        return next(
-            finding.text for finding in node_findings(report, make_config(home)) if finding.name == "versions"
-        )
+        return next(finding.text for finding in rows_of(report) if finding.name == "versions")
 
     assert versions(make_report()) == f"{__version__}, no incompatible peers (other versions: ada-laptop 9.9)"
     assert re.fullmatch("1 peer too old.*: ada-laptop", versions(make_report(health__outdated=["fpqapaj7xx"])))

@@ -18,6 +18,7 @@ from p2pmods.cli.commands.status import format_status, next_step
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
+from p2pmods.control.health import attention, find_problems
 from p2pmods.control.store_reports import status_report
 from p2pmods.control.verdict import go_report, verdict
 from p2pmods.store.store import StoreStatistics
@@ -61,7 +62,7 @@ def running(**changes: Any) -> Any:
     del report["all_peers"], report["saved_today"]
     report |= {"api": API, "node_id": "n", "upstream": {"state": "online"}, "mesh": MESH, "peers": [EVE]}
     report |= {"swarms": [PUBLIC, OFFICE], "go": {"set_up": True, "uses_node": True, "strict": True}, **changes}
-    return report | {"verdict": verdict(report, report["go"])}
+    return report | {"verdict": verdict(report, attention(find_problems(report)))}
 
 
 def summary(report: Any) -> list[str]:
@@ -131,7 +132,7 @@ def test_go_uses_the_node_only_if_goproxy_lists_it_first(
     write_setup_record(home, SetupRecord(API, API, None, "direct", None))
     go = go_report(home, goproxy, api)
     assert (go["uses_node"], go["strict"]) == (uses_node, strict)
-    assert verdict(running(api=api), go)["ok"] == (uses_node and api is not None)
+    assert running(api=api, go=go)["verdict"]["ok"] == (uses_node and api is not None)
 
 
 def test_stopped_node_is_a_problem_for_strict_mode_unless_it_starts_on_demand() -> None:

@@ -1,0 +1,364 @@
+"""The table of health checks that `status`, `doctor` and the dashboard share.
+
+A check is a function that yields a finding for each problem in a status report, and nothing if all is well. To add
+one, put the facts in the report, write the function and list it in `CHECKS`. The report may come from an older node,
+so read a new key with `get`. A text must make sense without a label, because `status` prints it as a warning.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.config.machine_labels import short_id
+from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.control.verdict import is_available, teams
+from p2pmods.errors import UserError, printable
+from p2pmods.problems import Code, Problem
+from p2pmods.suggested_commands import suggest
+from p2pmods.system import macos
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from p2pmods.config import Config
+    from p2pmods.reports.mesh import SwarmReport
+    from p2pmods.reports.status import AttentionItem, SettingsReport, StatusReport
+
+DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
+UNREACHABLE_PEER_HINT: Final = (
+    "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
+)
+RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
+CERTIFICATE_WARNING_PERIOD: Final = 24 * 3600.0  # Seconds. Short, because some certificates last only a few days.
+MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
+FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
+
+
+class Severity(StrEnum):
+    """The outcome of a check."""
+
+    PASSED = "passed"
+    SKIPPED = "skipped"  # There was nothing to check, or no way to check it.
+    NOTICE = "notice"  # It needs attention, but does not change the exit status of `doctor`.
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check. `name` is the check's name in the JSON output.
+
+    `remedy` is None if the check found no problem. Otherwise it is advice, or a bare shell command if `is_command` is
+    set. `code` is that of the problem.
+    """
+
+    name: str
+    text: str
+    severity: Severity
+    remedy: str | None = None
+    is_command: bool = False
+    code: str = ""
+
+    @property
+    def advice(self) -> str:
+        """The text of the `hint:` line."""
+        return f"run `{self.remedy}`" if self.is_command else self.remedy or ""
+
+
+def failed(name: str, problem: Problem | str, hint: str = "", severity: Severity = Severity.FAILED) -> Finding:
+    """Return a failed check that is safe to print. `hint` applies unless the problem has its own."""
+    text, own_hint, code = problem if isinstance(problem, Problem) else Problem.parse(problem)
+    return Finding(
+        name, printable(text, 500), severity, printable(own_hint.replace("\n", "; ") or hint, 500), code=code
+    )
+
+
+def notice(name: str, problem: Problem | str, hint: str = "") -> Finding:
+    """Like `failed`, for a state that the user chose or that will pass."""
+    return failed(name, problem, hint, Severity.NOTICE)
+
+
+def fixable(name: str, text: str, command: str) -> Finding:
+    """Return a failed check that one shell command fixes."""
+    return Finding(name, text, Severity.FAILED, command, is_command=True)
+
+
+def find_problems(report: StatusReport) -> list[Finding]:
+    """Run every check that applies to `report`, which must have `go`."""
+    return [finding for applies, check in CHECKS if applies(report) for finding in check(report)]
+
+
+def attention(problems: Iterable[Finding]) -> list[AttentionItem]:
+    """Return `problems` as the verdict lists them."""
+    return [{"text": found.text, "hint": found.advice} for found in problems]
+
+
+def settings_report(config: Config) -> SettingsReport:
+    """Return what the checks need to know about the settings."""
+    invited = set[str]()
+    with suppress(UserError):  # A damaged list of teams is reported as the reason why the mesh is off.
+        invited = {str(address) for team in read_memberships(config).teams.values() for address in team.peers}
+    return {
+        "sumdb": config.sumdb is not None,
+        "cooldown": bool(config.cooldown),
+        "signers": bool(config.signers),
+        "detects_metered": config.metered is None,
+        "invite_addresses": sorted(invited.difference(map(str, config.peers))),
+    }
+
+
+def _alarms(report: StatusReport) -> Iterator[Finding]:
+    if count := len(report["alarms"]):
+        text = f"{count:,} security alarms, the latest" if count > 1 else "security alarm"
+        yield fixable("alarms", f"{text}: {printable(report['alarms'][-1]['text'], 500)}", suggest("alarms"))
+
+
+def _goproxy(report: StatusReport) -> Iterator[Finding]:
+    go, diagnose = report["go"], f"run `{suggest('doctor')}` to find out why"
+    if go.get("exposes_private"):
+        yield failed(
+            "GOPROXY", f"GONOPROXY={VIA_NODE} makes `go` send private module paths to another proxy", diagnose
+        )
+    elif go["set_up"] and not go["uses_node"]:
+        yield failed("GOPROXY", "GOPROXY no longer points to the node", diagnose)
+    elif go["strict"] and not is_available(report):
+        yield failed("GOPROXY", "`go` cannot download modules, because the node is its only proxy")
+    elif go["set_up"] and not go["strict"] and report.get("settings", {}).get("cooldown"):
+        text = "if the cooldown hides all versions of a module, `go` falls back to a proxy without a cooldown"
+        yield fixable("GOPROXY", text, suggest("setup --strict"))
+
+
+def _refused_in_use(report: StatusReport) -> Iterator[Finding]:
+    for item in report.get("refused_in_use", []):
+        text = f"{item['project']} takes a refused version from Go's module cache: {item['reason']}"
+        yield failed("refused", Problem(text, item["advice"]))
+
+
+def _rules(report: StatusReport) -> Iterator[Finding]:
+    if (rules := report.get("rules")) and rules["problem"]:
+        yield failed("rules", rules["problem"], "correct config.toml")
+
+
+def _disk(report: StatusReport) -> Iterator[Finding]:
+    if trouble := report["trouble"]:
+        yield failed("disk", trouble, DISK_HINT)
+
+
+def _https(report: StatusReport) -> Iterator[Finding]:
+    if (https := report.get("https")) and (remaining := https["expires"] - time.time()) <= CERTIFICATE_WARNING_PERIOD:
+        state = "has expired" if remaining < 0 else "expires within a day"
+        yield failed("HTTPS", f"the HTTPS certificate {state}", "replace the files of `tls_cert` and `tls_key`")
+
+
+def _checksums(report: StatusReport) -> Iterator[Finding]:
+    sumdb = report.get("sumdb")
+    if sumdb["state"] == "off" if sumdb else report.get("settings", {}).get("sumdb") is False:
+        problem = Problem("the checksum database is disabled, so modules cannot be verified", code=Code.TURNED_OFF)
+        yield failed("checksums", problem, f"run `{suggest('config')}` to see where `sumdb` is set")
+    if not sumdb:
+        return
+    name = printable(sumdb["name"])
+    if sumdb["state"] == "frozen":
+        yield fixable("checksums", f"{name} signed conflicting trees, so new records are rejected", suggest("alarms"))
+    elif sumdb["state"] == "unreached" and report["held"]["unproven"]:
+        advice = f"check the connection, or use a mirror with `--sumdb '{name} URL'`"
+        yield failed("checksums", f"{name} has not been reached, so new modules cannot be verified", advice)
+    elif sumdb["problem"]:
+        yield notice("checksums", f"checksum database: {sumdb['problem']}")
+
+
+def _private_patterns(report: StatusReport) -> Iterator[Finding]:
+    if private := report.get("private"):
+        yield from (failed("GOPRIVATE", problem) for problem in private["problems"])
+
+
+def _upstream(report: StatusReport) -> Iterator[Finding]:
+    health = report.get("health")
+    failing = health["failing"] if health else []
+    hints: dict[str, str] = {
+        Code.CERTIFICATE_DATES: "check that the system clock is correct",
+        Code.CERTIFICATE_UNTRUSTED: "if a corporate proxy inspects TLS, add its CA certificate to the system trust "
+        "store or set SSL_CERT_FILE to it, then restart the node",
+    }
+    text = "the upstream is unreachable, so only cached modules and those of peers are available"
+    advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
+    if host := next((host for host in failing if host.get("code") in hints), None):
+        yield failed("upstream", f"{host['host']}: {host['reason']}", hints[host["code"]])
+    elif health and health["captive"]:
+        yield failed("upstream", "a captive portal is intercepting downloads", "log in to the network in a browser")
+    elif report["upstream"]["state"] == "offline" and failing:
+        cause = f"{failing[0]['host']}: {Problem.parse(failing[0]['reason']).text}"
+        yield _connection_failure("upstream", Problem(f"{text} ({cause})", advice))
+    elif report["upstream"]["state"] == "offline":
+        yield notice("upstream", text, advice)
+
+
+def _connection_failure(name: str, problem: Problem) -> Finding:
+    """Return a failed connection check, blaming macOS's local network permission if the OS error suggests it."""
+    if macos.NO_ROUTE in problem.text and macos.restricts_local_network():
+        text = f"{problem.text} (macOS may be blocking access to the local network)"
+        problem = Problem(text, f"{macos.ALLOW_HINT}, or run `{suggest('up')}` in Terminal", Code.LAN_BLOCKED)
+    return failed(name, problem)
+
+
+def _clock(report: StatusReport) -> Iterator[Finding]:
+    if "health" in report and abs(error := report["health"]["clock_error"] or 0) > MAX_CLOCK_ERROR:
+        text = f"the clock is {abs(error) / 60:,.0f} minutes {'ahead of' if error > 0 else 'behind'} the upstream's"
+        command = " with `timedatectl set-ntp true`" * (sys.platform == "linux")
+        yield failed("clock", text, f"enable time synchronization{command}")
+
+
+def _bucket(report: StatusReport) -> Iterator[Finding]:
+    """Check that the bucket works, and that a replacement for this node could verify what is in it."""
+    if (bucket := report.get("bucket")) is None:
+        return
+    hint = "check that the bucket is reachable and not full, and that the node's credentials are valid"
+    if (uploads := bucket["uploads"]) and uploads["problem"]:
+        yield failed("bucket", f"cannot upload to the bucket: {uploads['problem']}", hint)
+    elif bucket["problem"]:
+        yield failed("bucket", f"cannot read from the bucket: {bucket['problem']}", hint)
+    elif bucket["private"] and report.get("settings", {}).get("signers") is False:
+        advice = f"set `signers` to the IDs of the nodes that download them (this node is {report['node_id']})"
+        yield failed(
+            "bucket", "`signers` is empty, so a new node would not trust the bucket's private modules", advice
+        )
+
+
+def _mesh_off(report: StatusReport) -> Iterator[Finding]:
+    mesh = report["mesh"]
+    if mesh["state"] == "off" and mesh["problem"] and mesh.get("code") != Code.TURNED_OFF:
+        advice = f"run `{suggest('config')}` and check `mesh`, `sumdb` and `swarm`"
+        yield failed("peers", f"peer sharing is off: {mesh['problem']}", advice)
+
+
+def _teams(report: StatusReport) -> Iterator[Finding]:
+    for problem in filter(None, map(team_problem, teams(report["swarms"]))):
+        yield _connection_failure("team", problem)
+
+
+def team_problem(team: SwarmReport) -> Problem | None:
+    """Return why a running node is cut off from `team`, or None if it is not."""
+    name, unreached = printable(team["name"]), team.get("unreached", [])
+    rejoin = f"ask a teammate for a new invite, and run `{suggest('join INVITE')}`"
+    if team.get("is_secret_stale"):  # Other machines that missed the change may still be connected.
+        return Problem(f"team {name} has changed its secret, and this node did not get the new one", rejoin)
+    if team["members"]:
+        return None
+    if team["address"] is None:
+        return Problem(f"the node is not connected to team {name}", f"run `{suggest('logs')}` to see why")
+    if rejected := [entry for entry in unreached if entry.get("code") == Code.OTHER_SECRET]:
+        address = printable(rejected[0]["address"])
+        return Problem(f"the secret of team {name} may be outdated: the node at {address} does not accept it", rejoin)
+    if unreached:
+        cause = printable(f"{unreached[0]['address']}: {unreached[0]['reason']}", 300)
+        advice = f"check that a teammate's node is running; if one is, {rejoin}"
+        return Problem(f"no teammate in {name} is reachable ({cause})", advice)
+    advice = f"start p2pmods on a teammate's machine, or invite one with `{suggest(f'swarm invite {name}')}`"
+    return Problem(f"no teammate in {name} is online", advice)
+
+
+def _configured_peers(report: StatusReport) -> Iterator[Finding]:
+    """Check that the configured peers respond. An address from an invite need not: its author may be away."""
+    optional = report.get("settings", {}).get("invite_addresses", [])
+    unreached = report["swarms"][0].get("unreached", [])  # They belong to the swarm that has the main port.
+    if entry := next((entry for entry in unreached if entry["address"] not in optional), None):
+        text = f"cannot connect to peer {entry['address']}: {entry['reason']}"
+        yield _connection_failure("peers", Problem(text, UNREACHABLE_PEER_HINT))
+
+
+def _firewall(report: StatusReport) -> Iterator[Finding]:
+    """Check that peers can connect to this node in each swarm. Only a reachable node stays a `director`."""
+    for swarm in report["swarms"] if (report["uptime_s"] or 0) >= FIREWALL_CHECK_DELAY else ():
+        if swarm["members"] and swarm.get("role") == "leaf" and not swarm.get("crowded"):
+            address = swarm["address"] or ""
+            advice = f"allow incoming TCP and UDP on port {address.rpartition(':')[2]} in this machine's firewall"
+            yield failed("firewall", f"peers are online, but none can connect to {address}", advice)
+            return
+
+
+def _discovery(report: StatusReport) -> Iterator[Finding]:
+    """Check that the node can discover peers on the LAN, and connect to them."""
+    health = report["health"]
+    if count := health.get("silent"):
+        peers = f"{count:,} peer{'s' * (count > 1)}"
+        advice = "start every node with `--peer HOST`, where HOST is a node on a wired network"
+        yield failed(
+            "network",
+            f"cannot connect to {peers} discovered by mDNS; the network may isolate its clients",
+            "allow local network access in your VPN's settings" if health["vpn"] else advice,
+        )
+    if report["mesh"].get("mdns") and (problem := health.get("mdns")):
+        text = f"cannot discover peers with mDNS: {Problem.parse(problem).text}"
+        yield _connection_failure("mDNS", Problem(text, "allow UDP port 5353, or connect with `--peer HOST`"))
+    if health.get("vpn") == "alone":
+        advice = "to share over the VPN, restart the node with `--peer-listen VPN_ADDRESS:3071`"
+        yield failed("VPN", "the only network is a VPN, which is not used for peers by default", advice)
+
+
+def _uploads(report: StatusReport) -> Iterator[Finding]:
+    """Check that uploads are on. The `metered` setting and a low battery suspend them without being a problem."""
+    mesh = report["mesh"]
+    if mesh.get("code") == Code.METERED and report.get("settings", {}).get("detects_metered"):
+        advice = "if this connection has no data cap, restart the node with `--metered no`"
+        yield failed("metered", f"uploads are suspended ({mesh['reluctance']})", advice)
+    if mesh["state"] == "paused":
+        yield notice("metered", "uploads are paused", f"resume uploads with `{suggest('resume')}`")
+
+
+def _peer_versions(report: StatusReport) -> Iterator[Finding]:
+    if outdated := report["health"].get("outdated"):
+        names = {peer["node_id"]: peer.get("name") for peer in report.get("all_peers", report["peers"])}
+        listed = ", ".join(names.get(node) or short_id(node) for node in outdated[:4])
+        text = f"{len(outdated):,} peer{'s' * (len(outdated) > 1)} too old to support some requests: {listed}"
+        yield failed("versions", text, "upgrade p2pmods on those machines")
+
+
+def _downloads(report: StatusReport) -> Iterator[Finding]:
+    if failures := [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]:
+        advice = f"run `{suggest('status --verbose')}` for details"
+        yield notice("downloads", f"a download failed recently: {failures[-1]['name']}", advice)
+
+
+def _always(_: StatusReport) -> bool:
+    return True
+
+
+def _running(report: StatusReport) -> bool:
+    return report["api"] is not None
+
+
+def _in_swarm(report: StatusReport) -> bool:
+    return _running(report) and report["mesh"]["state"] != "off" and bool(report.get("swarms"))
+
+
+def _watching_lan(report: StatusReport) -> bool:
+    return _in_swarm(report) and "health" in report
+
+
+# Each row says when a check applies. The most important come first, because `status` shows only a few problems.
+CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport], Iterable[Finding]]], ...]] = (
+    (_always, _alarms),
+    (_always, _refused_in_use),
+    (_always, _goproxy),
+    (_always, _rules),
+    (_always, _disk),
+    (_running, _https),
+    (_always, _checksums),
+    (_running, _private_patterns),
+    (_running, _upstream),
+    (_running, _clock),
+    (_running, _bucket),
+    (_running, _mesh_off),
+    (_in_swarm, _teams),
+    (_in_swarm, _configured_peers),
+    (_in_swarm, _firewall),
+    (_watching_lan, _discovery),
+    (_in_swarm, _uploads),
+    (_watching_lan, _peer_versions),
+    (_running, _downloads),
+)
