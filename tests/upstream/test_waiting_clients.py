@@ -204,7 +204,7 @@ async def test_stalled_body_times_out_without_a_waiting_client(
 @pytest.mark.parametrize("waits", [False, True])
 async def test_slow_body_is_tolerated_only_while_a_client_waits(fake: FakeUpstream, waits: bool) -> None:
     fake.fault(".mod", faults.trickle(2, every=0.02))
-    client = ProxyClient(HostReachability(), limits=replace(QUICK, read_timeout=5.0), environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=replace(QUICK, rate_window=0.1), environ={}, netrc={})
     with client_waits() if waits else nullcontext(), capture_logs() as logs:
         if waits:
             assert await client.get(fake.url, MOD.url_path, ResourceKind.MOD) == BODY
