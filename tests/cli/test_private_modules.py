@@ -188,6 +188,14 @@ async def test_gonoproxy_is_set_only_while_the_node_is_the_only_proxy(office: Of
 
 
 @pytest.mark.go
+@pytest.mark.parametrize("flags", [["--strict"], []])
+async def test_stop_says_if_downloads_will_fail(office: Office, flags: list[str]) -> None:
+    await set_up(office, *flags)
+    out = (await office.run("stop")).out
+    assert ("cannot download" in out, "p2pmods up`" in out, "p2pmods setup`" in out) == (bool(flags),) * 3
+
+
+@pytest.mark.go
 async def test_private_pattern_set_by_a_script_under_run_leaks_to_no_proxy(office: Office) -> None:
     await office.create_team("corp.example")
     script = ["env", f"GOPRIVATE={SECRET.path}", "GONOSUMDB=", "go", "mod", "download", str(SECRET)]

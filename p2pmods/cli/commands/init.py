@@ -41,6 +41,7 @@ from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.node.swarm_runner import has_custom_sumdb
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 from p2pmods.suggested_commands import suggest
+from p2pmods.system import macos
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
 TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.
 POLL_INTERVAL: Final = 0.1  # Seconds.
+LOCAL_NETWORK_TIMEOUT: Final = 2.0  # Seconds that a new node on macOS gets to try the local network.
 MAX_NAMED: Final = 4  # Maximum number of teammates that the result names.
 _REJECTIONS: Final = ("not in this swarm", "different swarm")  # A node at that address has another secret.
 
@@ -85,7 +87,12 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         warnings += _change_go_settings(plan, config, rollback)
         node = _check_node(config)
         swarms = node.get("swarms")["swarms"]
-    echo("p2pmods is ready." if steps else "p2pmods is already set up.")
+        is_blocked = _is_lan_blocked(node)
+    if is_blocked:
+        echo("p2pmods is set up, but macOS blocks the node from the local network, so it cannot reach any peer.")
+        echo(f"hint: {macos.ALLOW_HINT}, then run `{suggest('restart')}`")
+    else:
+        echo("p2pmods is ready." if steps else "p2pmods is already set up.")
     for line in table(_result_rows(plan, node, swarms), indent="  "):
         echo(line)
     print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*started.hints, *_hints(plan, swarms)))])
@@ -278,6 +285,19 @@ def _check_node(config: Config) -> RunningNode:
     if not go_report(config.data, editor.read_state(config.data, os.environ).goproxy, node.api)["uses_node"]:
         raise UserError(f"`go env GOPROXY` does not start with {url}{HINT}run `{suggest('doctor')}`")
     return node
+
+
+def _is_lan_blocked(node: RunningNode) -> bool:
+    """Return whether macOS's Local Network privacy blocks the node. Only the node can tell: Terminal is exempt."""
+    deadline = time.monotonic() + LOCAL_NETWORK_TIMEOUT
+    while macos.restricts_local_network():
+        # A peer that is switched off causes the same error, so only the node's multicast probe is evidence.
+        if macos.NO_ROUTE in (node.get("status").get("health", {}).get("mdns") or ""):
+            return True
+        if time.monotonic() >= deadline:
+            break
+        time.sleep(POLL_INTERVAL)
+    return False
 
 
 def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> Iterator[tuple[str, str]]:

@@ -14,7 +14,13 @@ from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
 from p2pmods.cli.go.editor import Stage, apply, read_added, read_state
-from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, private_route_warning, team_paths
+from p2pmods.cli.go.goprivate import (
+    describe_private_edits,
+    is_strict,
+    override_warnings,
+    private_route_warning,
+    team_paths,
+)
 from p2pmods.cli.go.goproxy import (
     Mode,
     is_node_too_old,
@@ -34,7 +40,7 @@ from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import echo, echo_json, table
-from p2pmods.config.setup_record import FILE_NAME, delete_setup_record
+from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.settings import GoSettings
@@ -92,6 +98,20 @@ def setup_warnings(config: Config, change: Change) -> Iterator[str]:
         yield f"warning: {bypass}"
     if (problem := fallback_problem(config, change.record)) is not None:
         yield f"warning: {problem}"
+
+
+def explain_stopped_node(data: Path) -> bool:
+    """Print which downloads fail now that the node is stopped, and what to run. Return False if none do."""
+    with contextlib.suppress(UserError):
+        if is_strict(data, os.environ):
+            echo("Until the node runs again, `go` cannot download modules, because the node is its only proxy.")
+            echo(f"hint: {start_hint(data)}, or let `go` fall back to your previous proxy with `{suggest('setup')}`")
+            return True
+        record = read_setup_record(data)
+        if record and (problem := fallback_problem(load_settings({"data": str(data)}, show_notices=False), record)):
+            print_messages([f"warning: {problem._replace(hint=start_hint(data))}"])
+            return True
+    return False
 
 
 def _print_rows(rows: Iterable[tuple[str, str]]) -> None:

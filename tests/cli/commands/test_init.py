@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.commands import init
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.system import macos
 from simulations.virtual.git_repos import GitHost
 from tests.cli.runner import is_one_error, p2pmods
 from tests.cli.world import World
@@ -315,6 +316,25 @@ async def test_a_late_failure_restores_the_earlier_setup(
     assert (ann.pid() is not None, ann.data.exists()) == (has_setup, has_setup)
     if has_setup:
         assert json.loads((ann.data / "swarms.json").read_text()).get("public", True)
+
+
+async def test_a_node_that_macos_blocks_from_the_lan_is_not_called_ready(
+    machine: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def get_blocked(node: RunningNode, path: str, **query: str) -> Any:
+        response = get(node, path, **query)
+        if path == "status":
+            response["health"]["mdns"] = macos.NO_ROUTE
+        return response
+
+    ann, get = machine(), RunningNode.get
+    monkeypatch.setattr(macos, "restricts_local_network", lambda: True)
+    monkeypatch.setattr(init, "LOCAL_NETWORK_TIMEOUT", 0)
+    assert "is ready" in await ann.set_up("init", "office")
+    monkeypatch.setattr(RunningNode, "get", get_blocked)
+    out = await ann.set_up("init", "office", "--private", "git.corp.example")
+    assert ("is ready" in out, macos.ALLOW_HINT in out) == (False, True)
+    assert out.splitlines()[-1].startswith("p2pmods join office:")
 
 
 async def test_an_invite_for_another_team_of_the_same_name_is_refused(machine: Any) -> None:
