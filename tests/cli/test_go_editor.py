@@ -141,7 +141,7 @@ def test_print_lists_every_edit_in_order(go: Go) -> None:
     ]
 
 
-@pytest.mark.parametrize("name", ["go-private.json", "swarms.json", "build-cache.json"])
+@pytest.mark.parametrize("name", ["setup.json", "go-private.json", "swarms.json", "build-cache.json", "config.toml"])
 def test_uninstall_removes_the_node_despite_a_damaged_file(go: Go, name: str) -> None:
     go.join_as_init_does(OFFICE)
     (go.data / name).write_bytes(b"\xff{")
