@@ -170,7 +170,7 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
     has_build_cache = is_on(config.data) and has_trimpath(os.environ)
     return Plan(
         request,
-        service,
+        service.with_strict(mode is not Mode.FALLBACK),
         team,
         public=None if is_public == memberships.public else is_public,
         teams=paths,

@@ -88,6 +88,17 @@ def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(g
     assert go.values == {"GOPROXY": PROXY}
 
 
+def test_the_service_follows_each_change_of_strict_mode(go: Go, monkeypatch: pytest.MonkeyPatch) -> None:
+    modes = list[bool]()
+    for command in ("setup", "swarm"):
+        follow = f"p2pmods.cli.commands.{command}.follow_strict_mode"
+        monkeypatch.setattr(follow, lambda data: modes.append(goprivate.is_strict(data, os.environ)))
+    go.join_as_init_does(OFFICE)
+    go.run("swarm", "leave", "office")
+    go.run("setup", "--undo")
+    assert modes == [True, False, False]
+
+
 @pytest.mark.parametrize("reason", ["chosen later", "unrecorded", "own GONOPROXY"])
 def test_strict_mode_that_the_user_may_rely_on_stays(go: Go, reason: str) -> None:
     go.join_as_init_does(OFFICE)

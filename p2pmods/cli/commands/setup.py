@@ -39,6 +39,7 @@ from p2pmods.cli.go.sumdb_fallback import fallback_problem
 from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
+from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.terminal.output import echo, echo_json, table
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
@@ -67,6 +68,7 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     assert change.record is not None
     with Rollback() as rollback:
         apply(change, rollback, os.environ)
+    follow_strict_mode(config.data)
     new = redacted_value(change.record.written, config)
     if any(edit.stage is Stage.PROXY for edit in change.edits):
         echo("The `go` command now uses p2pmods.")
@@ -186,6 +188,8 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
     with Rollback() as rollback:
         apply(change, rollback, os.environ)
+    if not everything:  # `uninstall` removes the service next.
+        follow_strict_mode(config.data)
     _print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
     print_messages(describe_private_edits(change))
     if state.damage is not None:

@@ -21,6 +21,7 @@ from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, 
 from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.team_plan import exposure_lines, team_to_create, team_to_join
 from p2pmods.cli.terminal.output import HINT, ago, echo, echo_json, hint_lines, plural, split_hint, table
 from p2pmods.config.joined_swarms import (
@@ -265,6 +266,7 @@ def _update_go_settings(directory: Path) -> None:
     for edit in change.edits:
         if edit.stage is Stage.PROXY:
             echo(f"Ran `{redacted_command(edit, config)}`, because no team needs strict mode anymore.")
+            follow_strict_mode(directory)
 
 
 def _print_shared_patterns(directory: Path, swarm: PrivateSwarm, notes: list[str]) -> None:
