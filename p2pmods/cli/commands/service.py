@@ -19,6 +19,7 @@ from p2pmods.cli.client.settings_and_store import (
     version_check_pending,
 )
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
+from p2pmods.cli.commands.setup import explain_stopped_node
 from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
 from p2pmods.cli.service.activation import activate, held_address
 from p2pmods.cli.service.lifecycle import (
@@ -225,6 +226,8 @@ def stop(data: Path | None) -> None:
         _explain_next_start(directory)
     elif unit is not None:
         echo(unit.after_stop_message)
+    else:
+        explain_stopped_node(directory)
 
 
 def _explain_next_start(data: Path) -> None:
@@ -235,10 +238,8 @@ def _explain_next_start(data: Path) -> None:
         return
     if (settings := settings_for(data)) is not None and not settings.is_background:
         echo("The service will start it again at your next login.")
-    with suppress(UserError):
-        if (record := read_setup_record(data)) is not None and record.strict:
-            echo("Until the node runs again, `go` cannot download modules.")
-    echo(f"hint: start it again with `{suggest('restart')}`")
+    if not explain_stopped_node(data):
+        echo(f"hint: start it again with `{suggest('restart')}`")
 
 
 def restart(data: Path | None) -> None:
