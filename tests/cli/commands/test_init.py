@@ -17,6 +17,7 @@ import trio
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.commands import init
 from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.service.managers import Background
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.module import ModuleVersion
@@ -65,7 +66,12 @@ class Machine:
         }
 
     async def run(self, *arguments: str, **env: str) -> CommandResult:
-        return await self.world.p2pmods(*arguments, **{**self.env, **env})
+        # A real command has its own process, and so cannot end the restarter of another machine.
+        earlier, Background._started = Background._started, []
+        try:
+            return await self.world.p2pmods(*arguments, **{**self.env, **env})
+        finally:
+            Background._started = earlier + Background._started
 
     async def set_up(self, *arguments: str, **env: str) -> str:
         done = await self.run(*arguments, "--yes", **env)
