@@ -39,6 +39,7 @@ from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.control.verdict import PUBLIC, go_report
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.node.swarm_runner import has_custom_sumdb
+from p2pmods.problems import Code
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
@@ -57,7 +58,6 @@ SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce t
 POLL_INTERVAL: Final = 0.1  # Seconds.
 LOCAL_NETWORK_TIMEOUT: Final = 2.0  # Seconds that a new node on macOS gets to try the local network.
 MAX_NAMED: Final = 4  # Maximum number of teammates that the result names.
-_REJECTIONS: Final = ("not in this swarm", "different swarm")  # A node at that address has another secret.
 
 
 def init(request: Request, *, skip_confirmation: bool) -> None:
@@ -242,7 +242,7 @@ def _rejection(team: SwarmReport) -> str | None:
     if team.get("is_secret_stale"):  # Revoked machines may still be connected.
         return "the invite is outdated, because the team's secret was rotated"
     for entry in () if team["members"] else team.get("unreached", []):
-        if any(text in entry["reason"] for text in _REJECTIONS):
+        if entry.get("code") == Code.OTHER_SECRET:
             address = printable(entry["address"])
             return f"the node at {address} rejected the invite, probably because the team's secret was rotated"
     return None
