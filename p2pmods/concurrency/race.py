@@ -69,6 +69,7 @@ async def race(
         for result in results[returned_count:]:
             close(result)
     if results:
+        state.error = None  # Its traceback would form a cycle with the result, which may keep a file open.
         return results[0]
     raise state.error or NoResult
 

@@ -210,7 +210,20 @@ class Config:
         default=False,
         unset="`false`",
         meaning="If true, the node may use your SSH agent, Git credential helpers, netrc file and GOAUTH when it "
-        "downloads from version control. See [private modules](../guides/private-modules.md).",
+        "downloads from version control, and passes its environment variables on to Git. See "
+        "[private modules](../guides/private-modules.md).",
+    )
+    save_env: tuple[str, ...] = setting(
+        values.parse_variable_names,
+        "a comma-separated list of variable names, without values",
+        default=(),
+        option=Flag(
+            "--save-env", "NAME", "Save this variable for the service; repeatable.", "none", is_repeated=True
+        ),
+        may_be_empty=True,
+        unset="none",
+        meaning="`p2pmods init`, `join` and `service install` also [save these environment variables]"
+        "(../guides/running-a-node.md#environment-variables) for the service.",
     )
     module_cache: Path | None = setting(  # None means off or unknown.
         values.parse_path_or_off,

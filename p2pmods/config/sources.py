@@ -297,7 +297,11 @@ def parse_raw_value(setting: Setting, given: RawValue) -> object:
         if setting.key in _URL_SETTINGS:
             text = redact_invalid_url(text)
         # An error in a list of rules names the rule itself.
-        shown = "" if setting.secret or setting.parse is parse_rules else f" {printable(text)!r}"
+        shown = (
+            ""
+            if setting.secret or setting.parse is parse_rules or setting.key == "save_env"
+            else f" {printable(text)!r}"
+        )
         reason, _, advice = str(error).partition("\nhint: ")
         raise InvalidSetting(
             setting.key,

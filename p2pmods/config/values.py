@@ -7,6 +7,7 @@ is invalid. The caller adds the key and the allowed values to the message.
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -225,6 +226,14 @@ def parse_hosts(raw: object) -> tuple[str, ...]:
         if not _HOST.fullmatch(host):
             raise ValueError(f"invalid host name {host!r}")
     return tuple(host.lower() for host in hosts)
+
+
+def parse_variable_names(raw: object) -> tuple[str, ...]:
+    """Parse a list of names of environment variables. Windows ignores their case, and reports them in upper case."""
+    names = parse_list(raw)
+    if not all(name.isascii() and name.isidentifier() for name in names):
+        raise ValueError("not the name of a variable")
+    return tuple(name.upper() if os.name == "nt" else name for name in names)
 
 
 def parse_token(raw: object) -> str:

@@ -285,7 +285,7 @@ class Fetcher:
                 with suppress(NoResult):
                     return await attempt.call()
             except SourceError as error:
-                tried = [error]
+                tried = [error.with_traceback(None)]  # A cycle through this frame would keep the result's file open.
         if cached_only:
             tried.append(Unavailable("cache", CACHED_ONLY_MISS))
         else:

@@ -20,11 +20,12 @@ space, a downloaded file is served without being stored.
 
 from __future__ import annotations
 
+import gc
 import os
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
@@ -54,6 +55,8 @@ if TYPE_CHECKING:
 
 
 log = structlog.get_logger()
+
+COLLECT_DELAY: Final = 10.0  # Seconds from serving an unstored file to a garbage collection.
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +88,7 @@ class WriteBehind:
         self.unstored = 0
         self.flush_deferred: Callable[[], Awaitable[None]] | None = None  # queues files that are held back elsewhere
         self._on_shortage = on_shortage
-        self._had_shortage = False
+        self._had_shortage = self._is_collection_due = False
         self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
         self._limits = limits
         self._store = store
@@ -169,6 +172,18 @@ class WriteBehind:
         """Count and log a file that was served but could not be written to the disk."""
         self.unstored += 1
         self._failure_log.failed(reason, file=str(key))
+        if not self._is_collection_due:
+            self._is_collection_due = True
+            self._nursery.start_soon(self._collect_garbage)
+
+    async def _collect_garbage(self) -> None:
+        """Close the unstored files that reference cycles keep open, such as one through a failed source's traceback.
+
+        They take up space on a full disk, and an idle node may not collect garbage for hours.
+        """
+        await trio.sleep(COLLECT_DELAY)
+        self._is_collection_due = False
+        gc.collect()
 
     def _check_space(self) -> str | None:
         """Return the store's low-space message, or None. Call `on_shortage` if the shortage has just begun."""

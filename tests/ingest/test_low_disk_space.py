@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import gc
+import math
 import os
 import sys
 from contextlib import suppress
@@ -16,6 +17,7 @@ import trio
 from structlog.testing import capture_logs
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest import write_behind
 from p2pmods.store import free_space
 from p2pmods.store.datadir import fs
 from p2pmods.sumdb.records import lookup_path
@@ -220,6 +222,37 @@ async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_after
             resume.set()
         assert (await ann.get(ZIP)).content == world.zips[WIDGET]
         assert received(ann) == len(world.zips[WIDGET])
+        await wait_until(lambda: not deleted_files())
+
+
+async def test_no_temporary_file_stays_open_after_a_miss_in_the_module_cache(
+    world: World, disk: Disk, deleted_files: Callable[[], set[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_behind, "COLLECT_DELAY", math.inf)
+    world.publish(text=noise(WHOLE))
+    async with world.node(**world.meshed(), module_cache=str(world.directory / "modcache")) as node:
+        disk.low.add(node.node.config.data)
+        assert (await node.get(ZIP)).content == world.zips[WIDGET]
+        assert stored_files(node) == []
+        await wait_until(lambda: not deleted_files())
+
+
+async def test_an_unstored_file_is_closed_despite_a_reference_cycle(
+    world: World, disk: Disk, deleted_files: Callable[[], set[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def result_in_cycle(*arguments: object) -> object:
+        cycle = [result_from(*arguments)]
+        cycle.append(cycle)
+        return cycle[0]
+
+    result_from = write_behind.result_from
+    monkeypatch.setattr(write_behind, "result_from", result_in_cycle)
+    monkeypatch.setattr(write_behind, "COLLECT_DELAY", 0.2)
+    world.publish(text=noise(WHOLE))
+    async with world.node() as node:
+        disk.low.add(node.node.config.data)
+        assert (await node.get(ZIP)).content == world.zips[WIDGET]
+        await node.get(FileKey(WIDGET, FileKind.MOD))  # In case the first collection came during the response.
         await wait_until(lambda: not deleted_files())
 
 

@@ -81,6 +81,7 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         warnings = [] if is_old_node else _change_swarms(plan, rollback)
         started = start_service(plan.service)
         rollback.add("undo the changes to the service", started.undo)
+        warnings += [f"warning: {problem}" for problem in plan.service.warnings]
         warnings += _change_swarms(plan, rollback) if is_old_node else []
         config = load_settings(request.flags, show_notices=False)  # The node may have moved to a free port.
         invite = None if plan.team is None else _connect_to_team(started.node, plan.team, request)

@@ -22,6 +22,7 @@ from p2pmods.cli.client.version_check import describe_mismatch, other_running_ve
 from p2pmods.cli.commands.setup import explain_stopped_node
 from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
 from p2pmods.cli.service.activation import activate, held_address
+from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.lifecycle import (
     cancel_restart,
     check_not_leased,
@@ -35,6 +36,7 @@ from p2pmods.cli.service.lifecycle import (
     stop_node,
     wait_and_find_node,
     wait_for_node,
+    with_extra_variables,
     with_socket,
 )
 from p2pmods.cli.service.managers import Launchd, Systemd, manager_of, node_command, service_manager
@@ -76,8 +78,10 @@ def install(flags: Mapping[str, object]) -> None:
     """
     data, before = data_directory_from_flags(flags), saved_settings()
     settings = settings_to_save(flags, os.environ, data)
-    for text in load_service_settings(settings, flags).notices:
-        warn(text)
+    config = load_service_settings(settings, flags)
+    settings = with_extra_variables(settings, config)
+    for problem in (*config.notices, *variable_problems(config, settings.environ)):
+        warn(str(problem))
     manager = service_manager()
     permanent_executable(sys.executable, install_directory())
     manager.check()
@@ -94,8 +98,9 @@ def install(flags: Mapping[str, object]) -> None:
     rows = [
         ("Service", location),
         ("Node", f"running at {node.api}"),
-        ("Settings", f"{settings_file()} (your current flags and environment variables)"),
+        ("Settings", f"{settings_file()} (your flags and variables; only you can read it)"),
         ("", "The node also reads config.toml each time it starts."),
+        ("Variables", settings.variable_names),
     ]
     hints = manager.advice()
     if read_setup_record(data) is None:
@@ -249,6 +254,7 @@ def restart(data: Path | None) -> None:
     old, is_used = wait_and_find_node(directory), is_leased(directory)
     if (settings := settings_for(directory)) is not None and manager_of(settings).installed():
         node = restart_service(settings)
+        _warn_of_unsaved_variables(settings)
     elif old is None:
         raise UserError(
             "cannot restart the node: it is not running, and the service is not installed\n"
@@ -263,6 +269,13 @@ def restart(data: Path | None) -> None:
         advice = "upgrade that installation" + f", or switch to this one with `{suggest('init')}`" * bool(settings)
         warn(f"{describe_mismatch(version)}, because its service runs another installation\nhint: {advice}")
     _follow_with_goproxy(directory, node)
+
+
+def _warn_of_unsaved_variables(settings: ServiceSettings) -> None:
+    """Warn if the settings need variables of this shell that the service lacks, as after adding a bucket."""
+    wanted = extra_variables(load_service_settings(settings), os.environ, {})
+    if not settings.is_background and (names := sorted(wanted.keys() - settings.environ.keys())):
+        warn(f"the service does not have {', '.join(names)}\nhint: save them for it with `{suggest('init')}`")
 
 
 def _follow_with_goproxy(data: Path, node: RunningNode) -> None:

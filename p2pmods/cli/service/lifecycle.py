@@ -22,6 +22,7 @@ from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.rollback import uninterrupted
 from p2pmods.cli.service.activation import activate, can_be_held, held_address
+from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.log_file import start_failure
 from p2pmods.cli.service.managers import Background, Launchd, manager_of, service_manager
 from p2pmods.cli.service.settings import (
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
+    from p2pmods.problems import Problem
 
 START_TIMEOUT: Final = 20.0  # Seconds in which a service manager's node must lock the data directory.
 STOP_TIMEOUT: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
@@ -70,6 +72,10 @@ class ServicePlan:
         if with_socket(self.settings, self.config, strict=strict) == self.settings:
             return replace(self, strict=strict)
         return plan_service(self.settings.flags, strict=strict)
+
+    @property
+    def warnings(self) -> list[Problem]:
+        return variable_problems(self.config, self.settings.environ)
 
     @property
     def is_needed(self) -> bool:
@@ -104,8 +110,10 @@ def plan_service(flags: Mapping[str, object], *, strict: bool | None = None) -> 
     """
     data, before = data_directory_from_flags(flags), saved_settings()
     permanent_executable(sys.executable, install_directory())
-    settings = settings_to_save(flags, os.environ, data, earlier=settings_for(data))
+    earlier = settings_for(data)
+    settings = settings_to_save(flags, os.environ, data, earlier=earlier)
     config = load_service_settings(settings)
+    settings = with_extra_variables(settings, config, earlier)
     settings = with_socket(
         replace(settings, is_background=not service_manager().is_available()), config, strict=strict
     )
@@ -118,9 +126,21 @@ def plan_service(flags: Mapping[str, object], *, strict: bool | None = None) -> 
     lines = ["Start the node" if is_installed_already else action]
     if node is not None:
         lines = ["Restart the running node" if is_installed_already else f"{action}, replacing the running node"]
+    if settings.environ.keys() - {"PATH"} and (before is None or before.environ != settings.environ):
+        lines.append(
+            f"Save these variables for the node, in a file that only you can read: {settings.variable_names}"
+        )
     if before is not None and before.data != data:
         lines.append(f"Replace the service that uses the data directory {before.data}")
     return ServicePlan(settings, config, lines, strict)
+
+
+def with_extra_variables(
+    settings: ServiceSettings, config: Config, earlier: ServiceSettings | None = None
+) -> ServiceSettings:
+    """Return `settings` with this shell's variables for the bucket and `save_env`, added to the `earlier` ones."""
+    extra = extra_variables(config, os.environ, {} if earlier is None else earlier.environ)
+    return replace(settings, environ=extra | settings.environ)
 
 
 def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import sys
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.cli.service.environment import STALE_VARIABLES, environment_to_save, with_saved, without_settings
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
 from p2pmods.cli.service.restarter import ARGUMENTS, StartRecord
 from p2pmods.config.data_directory import make_data_directory
@@ -22,7 +22,7 @@ from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.settings import BY_KEY, PREFIX
 from p2pmods.config.sources import from_environment, from_flags, parse_raw_value, user_config_file
 from p2pmods.config.values import Address
-from p2pmods.errors import StoreError, UserError
+from p2pmods.errors import StoreError, UserError, printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
@@ -31,20 +31,17 @@ if TYPE_CHECKING:
 
     import psutil
 
+    from p2pmods.config.sources import RawValue
+
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
-_SAVED_VARIABLES: Final = re.compile(
-    # Go's variables have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS.
-    r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|GIT_SSH(_COMMAND)?|XDG_(CONFIG|DATA)_HOME"
-    r"|(?i:(HTTP|HTTPS|NO|ALL)_PROXY)"
-)
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceSettings:
     """The saved settings of the service.
 
-    `flags` are in the form that `load_config` takes and include `data`. `environ` has the environment variables that
-    count as settings. `socket` is the address that the service manager listens on for socket activation.
+    `flags` are in the form that `load_config` takes and include `data`. `environ` has the variables from the user's
+    shell. `socket` is the address that the service manager listens on for socket activation.
     `is_background` means that there is no service manager, and the node is a detached process.
     """
 
@@ -64,8 +61,11 @@ class ServiceSettings:
 
     def node_environment(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Return `environ` with the saved variables instead of its own p2pmods, Go and Git settings."""
-        replaced = environment_to_save(environ).keys() - {"PATH"}
-        return {**{name: text for name, text in environ.items() if name not in replaced}, **self.environ}
+        return with_saved(without_settings(environ), self.environ)
+
+    @property
+    def variable_names(self) -> str:
+        return printable(", ".join(sorted(self.environ)), 2000) or "none"
 
 
 def settings_file() -> Path:
@@ -90,21 +90,19 @@ def find_restarter() -> psutil.Process | None:
     return None
 
 
-def environment_to_save(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables in `environ` from which p2pmods, Go and Git read settings."""
-    return {name: text for name, text in environ.items() if _SAVED_VARIABLES.fullmatch(name)}
-
-
 def settings_to_save(
     flags: Mapping[str, object], environ: Mapping[str, str], data: Path, *, earlier: ServiceSettings | None = None
 ) -> ServiceSettings:
     """Return the settings for a service with these flags and environment, added to the `earlier` ones."""
     given = from_flags(flags)
-    saved: dict[str, Any] = {key: value.raw for key, value in given.items()}
-    saved["data"] = str(data)  # Save resolved paths: the service runs in another directory.
-    if "module_cache" in given and (path := parse_raw_value(BY_KEY["module_cache"], given["module_cache"])):
-        saved["module_cache"] = str(path)
-    settings = ServiceSettings(saved, environment_to_save(environ))
+    saved: dict[str, Any] = {key: _resolved(key, value) for key, value in given.items()}
+    saved["data"] = str(data)
+    paths = {
+        BY_KEY[key].variable: str(_resolved(key, value))
+        for key, value in from_environment(environ)[0].items()
+        if BY_KEY[key].is_path
+    }
+    settings = ServiceSettings(saved, environment_to_save(environ) | paths)
     if earlier is None:
         return settings
     # A variable replaces an earlier flag only if it has changed, so that repeating a command changes nothing.
@@ -112,6 +110,12 @@ def settings_to_save(
     kept = {key: value for key, value in earlier.flags.items() if key not in from_environment(changed)[0]}
     own = {name: text for name, text in earlier.environ.items() if name.startswith(PREFIX)}
     return replace(settings, flags={**kept, **saved}, environ={**own, **settings.environ})
+
+
+def _resolved(key: str, given: RawValue) -> object:
+    """Return a setting's raw value, but a path in absolute form, because the service runs in another directory."""
+    path = parse_raw_value(BY_KEY[key], given) if BY_KEY[key].is_path else None
+    return str(path) if isinstance(path, Path) else given.raw
 
 
 def write_settings(settings: ServiceSettings) -> None:
@@ -142,7 +146,8 @@ def read_settings(path: Path) -> ServiceSettings | None:
         socket = fields.get("socket")
         settings = ServiceSettings(
             {key: value for key, value in fields["flags"].items() if key in BY_KEY},
-            {str(name): str(text) for name, text in fields["environ"].items()},
+            # An earlier release saved the stale variables too.
+            {str(name): str(text) for name, text in fields["environ"].items() if name not in STALE_VARIABLES},
             None if socket is None else Address(str(socket["host"]), int(socket["port"])),
             fields.get("background") is True,
         )
@@ -181,7 +186,10 @@ def enter_service(path: Path) -> dict[str, Any]:
     settings = read_settings(path)
     if settings is None:
         raise UserError(f"{path} does not exist\nhint: run `{suggest('service install')}` again")
-    os.environ.update(settings.environ)
+    environ = with_saved(os.environ, settings.environ)
+    for name in os.environ.keys() - environ.keys():
+        del os.environ[name]
+    os.environ.update(environ)
     has_journal = sys.platform == "linux" and not settings.is_background
     with suppress(OSError, StoreError):  # The node reports an unusable directory, and can serve a read-only one.
         make_data_directory(settings.data)

@@ -128,7 +128,8 @@ _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows do
 # Names that p2pmods creates in the data directory. docs/reference/files.md describes each.
 _KNOWN_NAMES: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|rosters|swarms|tmp|lock"
-    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
+    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
+    r"|service\.(log|starts)"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
     r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"

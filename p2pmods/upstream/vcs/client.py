@@ -334,7 +334,7 @@ class VersionControl:
     async def _read_settings(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
         """Return Go's settings in `client_env`, or in the node's own environment if it is None."""
         cached = self._settings if client_env is None else client_env.go_settings
-        if cached is not None:
+        if cached is not None and Path(cached.get("GOROOT", "")).is_dir():  # An upgrade of Go may have removed it.
             return cached
         try:
             if client_env is not None:

@@ -1,8 +1,8 @@
 """Build the environment in which the node runs the `go` command.
 
-For public modules it is built from scratch, and inherits only a fixed list of the user's variables and settings. For
-a client's private modules it is the client's own environment, in which `go` would run version control without the
-node.
+For public modules it is built from scratch, and inherits only a fixed list of the user's variables and settings,
+unless `vcs_credentials` is set. For a client's private modules it is the client's own environment, in which `go`
+would run version control without the node.
 """
 
 from __future__ import annotations
@@ -26,12 +26,10 @@ _INHERITED_VARIABLES: Final = (
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO"),
     *("SYSTEMROOT", "SYSTEMDRIVE", "COMSPEC", "PATHEXT", "WINDIR"),  # Windows programs need these to start
 )
-# Needed by SSH, credential helpers and netrc, if the user allows them to be used.
-_CREDENTIAL_VARIABLES: Final = (
-    *("HOME", "USER", "LOGNAME", "USERPROFILE", "HOMEDRIVE", "HOMEPATH", "USERNAME", "APPDATA", "LOCALAPPDATA"),
-    *("XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS", "SSH_AUTH_SOCK", "NETRC"),
-    *("GIT_SSH", "GIT_SSH_COMMAND", "GIT_SSH_VARIANT"),
-    *("GIT_ALLOW_PROTOCOL", "GIT_CONFIG_GLOBAL"),
+# A credential helper may read any variable, so with credentials only these are withheld: the node's own secrets, Go's
+# settings, which are passed separately, and the variables that would point Git to another repository.
+_WITHHELD_VARIABLES: Final = re.compile(
+    r"P2PMODS_\w*|GO(?!DEBUG$)[A-Z0-9]+|GIT_(DIR|WORK_TREE|INDEX_FILE|COMMON_DIR|OBJECT_DIRECTORY|NAMESPACE)"
 )
 _GIT_CONFIG: Final = (
     ("gc.auto", "0"),  # otherwise Git leaves a garbage collection running in the background
@@ -77,9 +75,9 @@ def go_environment(
     """Return the complete environment for `go` and Git, in which they write only under `directory`.
 
     `settings` comes from `read_go_settings`, and `git_http` from `read_git_http_config`. `is_insecure` means that
-    GOINSECURE matches the module, so Git may use plain HTTP. With `credentials`, they get the user's real home
-    directory, SSH agent, Git configuration and GOAUTH. `extra` overrides everything else, except that its
-    GIT_CONFIG_* entries are appended to the others.
+    GOINSECURE matches the module, so Git may use plain HTTP. With `credentials`, they get the rest of
+    `environ`, and so the user's home directory, SSH agent, Git configuration and GOAUTH. `extra` overrides everything
+    else, except that its GIT_CONFIG_* entries are appended to the others.
     """
     home, extra = str(directory), dict(extra or {})
     config = [*_GIT_CONFIG, *git_http, *_pop_git_config(extra)]
@@ -87,16 +85,22 @@ def go_environment(
         config += _pop_git_config(dict(environ))
     env = {name: environ[name] for name in _INHERITED_VARIABLES if name in environ}
     env |= {"HOME": home, "USERPROFILE": home, "LOCALAPPDATA": home, "APPDATA": home}
+    env["GIT_ALLOW_PROTOCOL"] = "https:ssh:http" if is_insecure else "https:ssh"
+    if credentials:
+        env |= {
+            name: value
+            for name, value in environ.items()
+            if not (_EXCLUDED_VARIABLES.fullmatch(name) or _WITHHELD_VARIABLES.fullmatch(name))
+        }
+    else:
+        env["GIT_CONFIG_NOSYSTEM"] = "1"  # credential helpers are often set in the system configuration
     env |= {name: str(directory / "tmp") for name in ("TMPDIR", "TMP", "TEMP")}
     env |= _direct_overrides(directory) | {"GOENV": "off", "GOAUTH": "off", "GOTELEMETRY": "off"}
     # Here GOPRIVATE only defines `private` in GOVCS. GONOPROXY and GOSUMDB above disable its other effects.
     env |= {name: settings[name] for name in _VCS_SETTINGS if settings.get(name)}
-    env |= {"GIT_ALLOW_PROTOCOL": "https:ssh:http" if is_insecure else "https:ssh", "GIT_CONFIG_NOSYSTEM": "1"}
     env |= {"GIT_TERMINAL_PROMPT": "0", "GIT_LFS_SKIP_SMUDGE": "1"}
     if credentials:
-        env |= {name: environ[name] for name in _CREDENTIAL_VARIABLES if name in environ}
         env |= {"GOAUTH": settings.get("GOAUTH") or "netrc"}
-        del env["GIT_CONFIG_NOSYSTEM"]  # credential helpers are often set in the system configuration
     return env | _git_config(config) | extra
 
 

@@ -27,6 +27,7 @@ import trio
 from p2pmods.cli import listen_port
 from p2pmods.cli.service import lifecycle, node_process
 from p2pmods.cli.service.activation import can_be_held
+from p2pmods.cli.service.environment import environment_to_save
 from p2pmods.cli.service.managers import (
     launchd_agent,
     node_arguments,
@@ -34,7 +35,7 @@ from p2pmods.cli.service.managers import (
     systemd_socket_unit,
     systemd_unit,
 )
-from p2pmods.cli.service.settings import ServiceSettings, environment_to_save, write_settings
+from p2pmods.cli.service.settings import ServiceSettings, write_settings
 from p2pmods.config.values import Address
 from p2pmods.errors import UserError
 from p2pmods.httpd import inherited
