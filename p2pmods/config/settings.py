@@ -14,20 +14,20 @@ from p2pmods.config.bucket_url import parse_bucket_url
 from p2pmods.config.joined_swarms import parse_swarm_setting
 from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.pattern_normalization import parse_user_patterns
-from p2pmods.config.rules import format_rules, parse_rules
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.gosumdb import parse_gosumdb
+from p2pmods.policy.rules import format_rules, parse_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from p2pmods.config.rules import Rule
     from p2pmods.config.values import Address, DiskLimit, SwarmSetting, UploadLimit
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.gomod.gosumdb import SumdbSetting
     from p2pmods.gomod.patterns import Patterns
+    from p2pmods.policy.rules import Rule
     from p2pmods.reports.cli_json_output import SettingReport
 
 DERIVED: Final = object()  # marks a default that comes from Go's settings or from other settings

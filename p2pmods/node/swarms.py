@@ -22,7 +22,6 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import MAX_ADDRESSES, MAX_SWARMS, Memberships, PrivateSwarm, read_memberships
 from p2pmods.config.private_lists import PrivateLists
-from p2pmods.config.rules import Rules
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
@@ -44,6 +43,7 @@ from p2pmods.node.swarm_runner import (
     mesh_problem,
     swarm_identity,
 )
+from p2pmods.policy.rules import Rules
 from p2pmods.store.datadir.fs import make_directories, remove_tree
 from p2pmods.suggested_commands import suggest
 

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.rules import Rules
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.policy.rules import Rules
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:

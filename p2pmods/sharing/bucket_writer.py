@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
 
     from p2pmods.bucket.client import Bucket
-    from p2pmods.config.rules import Rules
     from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
     from p2pmods.maintenance.limits import UploadLimits
     from p2pmods.policy.marks import Mark
+    from p2pmods.policy.rules import Rules
     from p2pmods.reports.status import BucketUploadsReport
     from p2pmods.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.sharing.bucket_files import FileUploader

@@ -60,8 +60,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.config.rules import Rules
     from p2pmods.policy.marks import Marks
+    from p2pmods.policy.rules import Rules
     from p2pmods.store.datadir.lifecycle import Lock
     from p2pmods.store.index.audit import AuditLog
     from p2pmods.store.index.database import Row

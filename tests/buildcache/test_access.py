@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.config.rules import Rules, parse_rules
 from p2pmods.errors import PeerRefused
 from p2pmods.policy.marks import MarkState
+from p2pmods.policy.rules import Rules, parse_rules
 from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
 from tests.buildcache.team import HIGH, LOW, SHARED, Team
 from tests.world import open_cluster, zip_h1

@@ -19,13 +19,13 @@ from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.config.privacy import Privacy
-from p2pmods.config.rules import Rules
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
 from p2pmods.control.store_commands import StoreCommands
 from p2pmods.errors import P2pmodsError, UserError, leaf_exceptions
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
+from p2pmods.policy.rules import Rules
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 from p2pmods.store.module_cache import ModuleCache
