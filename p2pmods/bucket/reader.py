@@ -41,15 +41,20 @@ _PROBE_KEY: Final = "p2pmods-probe"  # No such object exists, and "not found" is
 class BucketReader:
     """Fail-fast and last-resort reads from `bucket`. They raise the same errors as its methods, and log them.
 
-    `problem` is the failure that opened the circuit breaker, or None while it is closed.
+    `problem` is the failure that opened the circuit breaker, or None while it is closed. `denial` is set while
+    the bucket denies reads and no object is known to be readable. It leaves the breaker closed, because S3 also
+    denies the read of a missing object if the credentials may not list.
     """
 
     def __init__(self, bucket: Bucket, nursery: Tasks) -> None:
         self.problem: SourceError | None = None
+        self.denial: NoPermission | None = None
+        self._readable_key: str | None = None  # of the latest successful read, until that key is denied too
         self._bucket = bucket
         self._limits = bucket.limits
         self._nursery = nursery
         self._is_unreachable = False  # whether a last-resort read or a probe has timed out
+        self._is_confirming = False
         self._probes = 0  # probes since the bucket was last stable
         self._recovered_at = -math.inf
         self._misses: BoundedDict[ModuleVersion, float] = BoundedDict(MAX_MISSES)
@@ -77,6 +82,7 @@ class BucketReader:
         except TooLarge as error:
             self.reject(key, error.reason)
             raise
+        self.denial, self._readable_key = None, key
         if not is_last_resort:  # A probe is not enough to announce a recovery, because it downloads nothing.
             self._outage_log.succeeded(bucket=self._bucket.url)
 
@@ -162,10 +168,26 @@ class BucketReader:
         except NoPermission as error:
             # This is also S3's answer for a missing object if the credentials may read but not list.
             self._permission_log.failed(error.reason, bucket=self._bucket.url, hint=error.advice)
+            if self._readable_key is None:
+                self.denial = error
+            elif not self._is_confirming:
+                self._is_confirming = True
+                self._nursery.start_soon(self._confirm_denial, self._readable_key)
             raise
         except SourceError as error:
             self._failed(error, started if is_last_resort else math.inf)
             raise
+
+    async def _confirm_denial(self, key: str) -> None:
+        """Tell revoked credentials from a missing object, by requesting an object that was readable."""
+        try:
+            await self._bucket.get(key, 0)
+        except NoPermission as error:
+            self.denial, self._readable_key = error, None
+        except SourceError:
+            pass  # A readable object exceeds the limit of 0 bytes.
+        finally:
+            self._is_confirming = False
 
     def _failed(self, error: SourceError, waiting_since: float) -> None:
         if self.problem is None:

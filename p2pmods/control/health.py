@@ -175,6 +175,9 @@ def _checksums(report: StatusReport) -> Iterator[Finding]:
 def _private_patterns(report: StatusReport) -> Iterator[Finding]:
     if private := report.get("private"):
         yield from (failed("GOPRIVATE", problem) for problem in private["problems"])
+        if unlisted := private.get("unlisted"):
+            text = f"the `private` setting omits {unlisted} from GOPRIVATE, so the node treats those paths as public"
+            yield notice("GOPRIVATE", text, "add them to `private`, or remove that setting")
 
 
 def _upstream(report: StatusReport) -> Iterator[Finding]:

@@ -101,7 +101,7 @@ def build_sharing(
 def _bucket_report(config: Config, reader: BucketReader | None, writer: BucketWriter | None) -> BucketReport | None:
     if config.bucket is None or reader is None:
         return None
-    error = reader.problem
+    error = reader.problem or reader.denial
     return {
         "url": config.bucket,
         "private": config.bucket_private,

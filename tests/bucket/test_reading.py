@@ -266,7 +266,23 @@ async def test_credentials_that_cannot_list_still_read_what_exists(world, s3):
     s3.fault("missing", faults.status(403, "<Error><Code>AccessDenied</Code><Key>secret</Key></Error>"))
     async with world.node(bucket="s3://modules") as client:
         sources = [(await client.file(module, "mod")).headers["P2pmods-Source"] for module in (missing, WIDGET)]
+        assert (await client.status())["bucket"]["problem"] is None
     assert sources == ["upstream", "bucket"]
+
+
+@pytest.mark.parametrize("has_worked", [False, True])
+async def test_a_bucket_that_denies_every_read_is_reported(world, s3, no_prefetch, has_worked):
+    fill_fake(s3, world)
+    async with world.node(bucket="s3://modules") as client:
+        if has_worked:
+            assert (await client.get(MOD)).headers["P2pmods-Source"] == "bucket"
+        s3.fault("", faults.status(403, "<Error><Code>AccessDenied</Code></Error>"))
+        assert (await client.get(ZIP)).headers["P2pmods-Source"] == "upstream"
+
+        async def is_reported():
+            return any("bucket" in item["text"] for item in (await client.status())["verdict"]["attention"])
+
+        await wait_until(is_reported, interval=0.02, timeout=20)
 
 
 async def test_a_missing_version_costs_one_request(world, s3):
