@@ -487,7 +487,7 @@ def config(flags: Flags, as_json: bool) -> None:
     """Show the effective settings and their sources.
 
     In order of precedence, a setting comes from a flag, a P2PMODS_* environment variable, config.toml, `go env` or
-    its default. Secrets are hidden. A running node keeps the settings that it was started with.
+    its default. Secrets are hidden. It also shows which changes a running node applies only after a restart.
 
     Examples:
       p2pmods config

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
@@ -137,6 +138,14 @@ def _refused_in_use(report: StatusReport) -> Iterator[Finding]:
     for item in report.get("refused_in_use", []):
         text = f"{item['project']} takes a refused version from Go's module cache: {item['reason']}"
         yield failed("refused", Problem(text, item["advice"]))
+
+
+def _changed_settings(report: StatusReport) -> Iterator[Finding]:
+    if config := report.get("config"):
+        if config["problem"]:
+            yield failed("restart", config["problem"], "correct config.toml")
+        if restart := restart_problem(config):
+            yield failed("restart", restart)
 
 
 def _rules(report: StatusReport) -> Iterator[Finding]:
@@ -348,6 +357,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_always, _alarms),
     (_always, _refused_in_use),
     (_always, _goproxy),
+    (_running, _changed_settings),
     (_always, _rules),
     (_always, _disk),
     (_running, _https),

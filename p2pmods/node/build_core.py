@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
 from p2pmods.api.sessions import SessionRegistry
+from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.setup_record import strict_token
 from p2pmods.gocmd.settings import GoSettings
@@ -57,6 +58,7 @@ class CoreParts:
     go_settings: GoSettings
     privacy: Privacy
     rules: LiveRules
+    changed_settings: ChangedSettings
     sessions: SessionRegistry
     unproven_deliveries: UnprovenDeliveries
     alarms: Alarms
@@ -85,6 +87,7 @@ def build_core(context: NodeContext) -> CoreParts:
         go_settings=go_settings,
         privacy=privacy,
         rules=rules,
+        changed_settings=ChangedSettings(config, rules.file_settings, go_settings),
         sessions=sessions,
         unproven_deliveries=unproven_deliveries,
         alarms=Alarms(context.store, unproven_deliveries),

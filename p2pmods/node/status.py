@@ -76,6 +76,7 @@ class StatusReporter:
             "serves_remote": not config.listen.is_loopback,
             "settings": settings_report(config),
             "rules": core.rules.report(),
+            "config": core.changed_settings.report(),
             "share": None if share is None else share.report(),
             "health": health_report(upstream, core.swarms.meshes()),
             "compiled": self.sharing.build_cache.traffic(),

@@ -9,6 +9,7 @@ from typing import NotRequired, TypedDict
 
 from p2pmods.reports.alarms import AlarmSummary
 from p2pmods.reports.build_cache import BuildCacheReport, BuildCacheTraffic
+from p2pmods.reports.cli_json_output import SettingReport
 from p2pmods.reports.common import TrafficReport
 from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
 from p2pmods.reports.modules import RulesReport
@@ -180,6 +181,14 @@ class VerdictReport(TypedDict):
     attention: list[AttentionItem]  # the most important first
 
 
+class ConfigReport(TypedDict):
+    """How the settings of a running node differ from those in its files."""
+
+    restart_needed: list[str]  # the keys of the settings that have changed since the start
+    problem: str | None  # an invalid value, which would keep the node from starting again
+    overrides: dict[str, SettingReport]  # the settings from its flags and environment
+
+
 class StatusReport(TypedDict):
     """`status --json`. `api` is None if no node is running."""
 
@@ -220,5 +229,6 @@ class StatusReport(TypedDict):
     https: NotRequired[HttpsReport]  # only if `tls_cert` is set
     serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]
+    config: NotRequired[ConfigReport]
     refused_in_use: NotRequired[list[RefusedVersion]]  # only in `status --json`: taken from Go's module cache
     bucket: NotRequired[BucketReport]  # only if a bucket is configured

@@ -24,7 +24,7 @@ from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table, warn
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
 from p2pmods.errors import StoreInUse, UserError, printable
@@ -33,6 +33,7 @@ from p2pmods.gocmd.run_go import find_go
 from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.policy.marks import Mark, MarkState
+from p2pmods.policy.rule_warnings import rule_warnings
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.pinned import pinned_path
@@ -96,6 +97,9 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     if files is None:
         raise no_project_error(directory)
     data_dir = data_directory(data)
+    used = (module.path for module, _ in files.read().sums.modules)
+    for warning in rule_warnings(load_settings({"data": str(data_dir)}, show_notices=False), used):
+        warn(str(warning))
     verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
+from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
 from p2pmods.config.settings import SETTINGS
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import P2pmodsError, UserError, printable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from pathlib import Path
 
     from p2pmods.cli.service.settings import ServiceSettings
     from p2pmods.config import Config
+    from p2pmods.reports.status import ConfigReport
 
 
 def show(flags: Mapping[str, object], *, as_json: bool) -> None:
@@ -25,9 +30,13 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     On the service's data directory, these are the settings of the service's node. In the table, `swarm` lists every
     swarm that the node is a member of. JSON has that list under `swarms`, and the setting alone under `swarm`.
     """
-    service = settings_for(data_directory_from_flags(flags))
+    data = data_directory_from_flags(flags)
+    service = settings_for(data)
     config = load_settings(flags) if service is None else _service_config(service, flags)
     settings, swarms = config.to_json(), _swarms(config)
+    running = _running_config(data)
+    if problem := restart_problem(running):
+        warn(str(problem))
     if as_json:
         names, origins = [text.partition(":")[0] for text, _ in swarms], [origin for _, origin in swarms]
         echo_json({**settings, "swarms": {"value": ",".join(names), "origin": ", ".join(dict.fromkeys(origins))}})
@@ -36,12 +45,25 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     values["swarm"] = swarms or [("none", FILE_NAME)]
     rules = {"deny": config.deny, "allow": config.allow}
     values |= {key: [(plural(len(items), "rule"), config.origins[key])] for key, items in rules.items() if items}
+    for key, entry in running["overrides"].items():
+        if key in settings and entry["value"] != settings[key]["value"]:
+            values[key].append((f"but {entry['value']} in the running node", printable(entry["origin"])))
+    for key in values.keys() & running["restart_needed"]:
+        values[key] = [(value, f"{origin}; needs a restart") for value, origin in values[key]]
     rows = []
     for key, entries in values.items():
         rows.append((key, ", ".join(f"{printable(value, 1000) or '-'} ({origin})" for value, origin in entries)))
         rows += [("", f"{rule.number}. {rule}{rule.reason and ': '}{rule.reason}") for rule in rules.get(key, ())]
     for line in table(rows):
         echo(printable(line, 2000))
+
+
+def _running_config(data: Path) -> ConfigReport:
+    """Return how the settings of the running node differ, if there is one and it responds."""
+    with suppress(P2pmodsError):
+        if (node := find_node(data)) is not None and (report := node.get("status").get("config")) is not None:
+            return report
+    return {"restart_needed": [], "problem": None, "overrides": {}}
 
 
 def _service_config(service: ServiceSettings, flags: Mapping[str, object]) -> Config:

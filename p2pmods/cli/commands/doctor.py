@@ -38,6 +38,7 @@ from p2pmods.control.verdict import is_server, is_untouched, teams
 from p2pmods.errors import P2pmodsError, UserError, printable, problem_of
 from p2pmods.gocmd.run_go import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
+from p2pmods.policy.rule_warnings import rule_warnings
 from p2pmods.problems import Code, Problem
 from p2pmods.suggested_commands import suggest
 
@@ -60,6 +61,7 @@ _LABELS: Final = {
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
     "fallback": "Fallback",
+    "restart": "Changed settings",
     "rules": "Rules",
     "refused": "Refused versions",
     "SSL_CERT_FILE": "TLS certificates",
@@ -172,6 +174,7 @@ def _probes(
     config: Config, go: Mapping[str, str] | None, node: RunningNode | None, report: StatusReport
 ) -> Iterator[Finding]:
     yield check_notices(config.notices, go or {})
+    yield from (notice("rules", warning) for warning in rule_warnings(config))
     on_demand = report["starts_on_demand"]
     yield check_port(config, node, on_demand=on_demand)
     if go is None:
