@@ -18,7 +18,8 @@ def main() -> NoReturn:
 def _run_small_parents(arguments: list[str]) -> None:
     """Become the init process or the restarter, if needed. Both stay small because nothing else is imported yet."""
     is_restarter = arguments[:2] == ["service", "run"] and len(arguments) > 3
-    if 1 in (os.getpid(), os.getppid()) and (is_restarter or arguments[:1] == ["up"]):
+    runs_node = is_restarter or arguments[:1] == ["up"]
+    if runs_node and sys.platform == "linux" and 1 in (os.getpid(), os.getppid()):
         from p2pmods.system.init_process import reap_orphans_if_init
 
         reap_orphans_if_init()
