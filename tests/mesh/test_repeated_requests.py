@@ -101,6 +101,7 @@ async def test_damaged_verified_zip_is_read_once_for_requests_by_name(
     ann = await cluster.start("ann", module_cache=str(cache))
     eve = await cluster.start("eve", ann)
     await wait_met(ann, eve)
+    assert (await ann.file(WIDGET, "mod")).status_code == 200  # This shows that the path is public.
 
     async def is_offered() -> bool:
         return len((await ann.control("GET", "offered"))["files"]) >= 2

@@ -24,7 +24,7 @@ from p2pmods.cli.rollback import uninterrupted
 from p2pmods.cli.service.activation import activate, can_be_held, held_address
 from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.log_file import start_failure
-from p2pmods.cli.service.managers import Background, Launchd, manager_of, service_manager
+from p2pmods.cli.service.managers import UNLOAD_TIMEOUT, Background, Launchd, manager_of, service_manager
 from p2pmods.cli.service.settings import (
     ServiceSettings,
     find_restarter,
@@ -322,7 +322,11 @@ def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:
 
     `stopped` is the node that was just asked to stop, if one was running.
     """
-    settings, record = settings_for(data), start_record()
+    settings, deadline = settings_for(data), time.monotonic() + UNLOAD_TIMEOUT
+    # After a clean stop, the restarter exits by itself, with a status that tells Task Scheduler that all went well.
+    while settings and stopped and start_record().started and find_restarter() and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL)
+    record = start_record()
     if settings is None or not record.started or (stopped is not None and stopped.pid == record.pid):
         return False
     is_pending = not settings.is_background or find_restarter() is not None
