@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import io
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -11,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.config.privacy import Route
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.patterns import Patterns
 from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.mesh.directory.zip_claim import FETCHER
 from p2pmods.mesh.limits import MeshLimits
@@ -197,8 +198,15 @@ class SourceContext:
 
     def use(self, goproxy: str) -> None:
         """Set Ann's upstreams. Checksum records still come from the world's upstream."""
+        self.route(Route(parse_goproxy(goproxy), uses_proxies=True))
+
+    def route(self, route: Route) -> None:
+        """Make Ann download files by `route`, while checksum records still come from the world's upstream."""
         upstream = self.scene.ann.node.upstream
-        self.monkeypatch.setattr(upstream, "_steps", parse_goproxy(goproxy))
+        self.monkeypatch.setattr(upstream, "fetch_sumdb", copy.copy(upstream).fetch_sumdb)
+        self.monkeypatch.setattr(upstream, "_privacy", FixedPrivacy())
+        self.monkeypatch.setattr(upstream._privacy, "_steps", route.upstream)
+        self.monkeypatch.setattr(upstream._privacy, "route", lambda _path: route)
 
 
 @pytest.fixture
@@ -251,9 +259,7 @@ def version_control(context: SourceContext) -> Halfway:
 
     upstream = context.scene.ann.node.upstream
     context.monkeypatch.setattr(upstream, "_vcs", Repository())
-    context.monkeypatch.setattr(upstream, "_no_proxy", Patterns(context.module.path))
-    # The record still comes through the proxy, so that the test never contacts a database on the internet.
-    context.monkeypatch.setattr(upstream, "_is_noproxy_lookup", lambda _endpoint: False)
+    context.route(Route(upstream.steps, uses_proxies=False))
     return halfway
 
 
