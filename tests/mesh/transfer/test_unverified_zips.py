@@ -334,7 +334,7 @@ async def test_restart_from_a_local_source_is_hidden(
         exchange.abort()
 
     scene.world.upstream.fault(".zip", abort_midway, times=1)
-    scene.world.upstream.fault(".zip", faults.status(404), times=1)
+    scene.world.upstream.fault(".zip", faults.status(404), times=2)  # the range request and the plain one after it
     async with fetching(spy, stop_halfway(scene)):
         scene.eve.received.clear()
         assert await spy.reported_sizes() == {0}
