@@ -36,7 +36,7 @@ SIMULATED: Final = (
     "test_takeovers.py",
 )  # These run on the virtual network, and are too slow for the `quick` marker.
 QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
-SHORT_TIMEOUTS: Final = ("httpd", "mesh", "sumdb_client", "upstream")  # These set limits without the `limits` marker.
+SHORT_TIMEOUTS: Final = ("httpd", "sumdb_client", "upstream")  # These set limits without the `limits` marker.
 
 
 @pytest.fixture
@@ -77,8 +77,9 @@ def _isolate_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _use_idle_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the tests that shorten timeouts on an `IdleClock`, unless they ask for a mock clock."""
-    if request.node.get_closest_marker("limits") or request.path.relative_to(TESTS).parts[0] in SHORT_TIMEOUTS:
+    """Run the tests that shorten timeouts on an `IdleClock`, except those of the mesh or with a mock clock."""
+    folder = request.path.relative_to(TESTS).parts[0]
+    if folder in SHORT_TIMEOUTS or (folder != "mesh" and request.node.get_closest_marker("limits")):
         monkeypatch.setattr("trio._core._run.SystemClock", IdleClock)  # pytest-trio has no default for the clock
 
 
