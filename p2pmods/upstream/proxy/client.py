@@ -527,7 +527,10 @@ class ProxyClient:
                         MAX_ERROR_BODY
                     )  # drain it, so that the connection can be reused
             finally:
-                self._pool.release(url, connection)
+                if head.status in THROTTLING_STATUSES:  # A host that limits connections would reject it again.
+                    connection.close()
+                else:
+                    self._pool.release(url, connection)
             url = resolve_redirect(url, head.headers.get("location", ""), request.url)
             if request.anonymous:
                 check = partial(self._anonymity.check_redirect, url)

@@ -136,6 +136,7 @@ class AdaptiveConcurrency:
         self._max_limit = self.limit = max_limit
         self._changed_at = -math.inf  # when `limit` last changed
         self._rejected_at = -math.inf  # when a request was last rejected
+        self._rejected: object = None  # that request
         self._increase_delay = INCREASE_DELAY
         self._has_increased = False
 
@@ -153,12 +154,13 @@ class AdaptiveConcurrency:
             self._has_increased = True
             self._set_limit(min(2 * self.limit, self._max_limit), now)
 
-    def record_rejected(self, *, now: float) -> None:
-        """Record the first rejection of a request, which must still hold its slot.
+    def record_rejected(self, request: object, *, now: float) -> None:
+        """Record a rejection of `request`, which must still hold its slot.
 
-        An isolated rejection does not lower the limit, because it may be specific to that file.
+        The rejections of a single request do not lower the limit, because they may be specific to that file.
         """
-        is_isolated, self._rejected_at = now > self._rejected_at + REJECTION_WINDOW, now
+        is_isolated = request is self._rejected or now > self._rejected_at + REJECTION_WINDOW
+        self._rejected, self._rejected_at = request, now
         others = self.slots.in_use - 1
         if is_isolated or not others:
             return

@@ -31,8 +31,7 @@ class RetrySchedule:
     def record_throttled(self, *, now: float) -> None:
         """Record that the host throttled the request. Call this before releasing the request's slot."""
         self._rejections += 1
-        if self._rejections == 1:
-            self._concurrency.record_rejected(now=now)
+        self._concurrency.record_rejected(self, now=now)
 
     def next_delay(
         self, retryable: Retryable, *, max_attempts: int, is_throttled: bool, is_connection_lost: bool

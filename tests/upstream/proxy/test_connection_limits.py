@@ -17,6 +17,7 @@ from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.hosts import INCREASE_DELAY, AdaptiveConcurrency
+from p2pmods.upstream.proxy.retries import RetrySchedule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -106,7 +107,7 @@ async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
         async with load.slots:
             await trio.testing.wait_all_tasks_blocked()
             if not is_admitted:
-                load.record_rejected(now=0)
+                load.record_rejected(trio.lowlevel.current_task(), now=0)
                 return
             await trio.sleep_forever()
 
@@ -121,3 +122,23 @@ async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
     for second, allowed in enumerate((8, 16, 32, 32), 1):
         load.record_accepted(now=second * INCREASE_DELAY)
         assert load.limit == allowed
+
+
+async def test_retries_that_are_rejected_again_lower_the_limit() -> None:
+    load = AdaptiveConcurrency(32)
+    first, second = (RetrySchedule(UpstreamLimits(), load, lambda: 0.5) for _ in range(2))
+    async with load.slots, load.slots, load.slots:
+        for request, now in ((first, 0), (second, 10), (second, 10), (first, 20)):
+            request.record_throttled(now=now)
+        assert load.limit == 32
+        second.record_throttled(now=20)
+        assert load.limit == 2
+
+
+async def test_rejected_connection_is_not_reused(fake: FakeUpstream) -> None:
+    fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
+    fake.fault("", faults.status(503), times=1)
+    client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), retry_delay=0.01), environ={}, netrc={})
+    assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
+    client.close()
+    assert fake.connections == 2
