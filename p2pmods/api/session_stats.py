@@ -45,8 +45,8 @@ class SessionStats:
     requests: int = 0
     providers: set[str] = field(default_factory=set)  # IDs of the peers that sent files
     packages: Counter[str] = field(default_factory=Counter)  # compiled packages, by the teammate that sent them
-    # Maps each file served to its source, its size and whether it is verified.
-    _files: dict[FileKey, tuple[SourceKind, int, bool]] = field(default_factory=dict)
+    # Maps each file served to its source, its size, and its hash if that is still unverified.
+    _files: dict[FileKey, tuple[SourceKind, int, str | None]] = field(default_factory=dict)
     _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
     _delta_savings: dict[FileKey, int] = field(default_factory=dict)  # bytes of each zip that were not downloaded
     _targets: set[str] = field(default_factory=set)
@@ -73,11 +73,11 @@ class SessionStats:
 
     def record(self, result: FetchResult, *, pinned: bool) -> None:
         """Record a file that was served. `pinned` means that the command's go.sum lists its hash."""
-        proven = result.proven or pinned or result.key.kind is FileKind.INFO
+        unproven_h1 = None if result.proven or pinned or result.key.kind is FileKind.INFO else result.h1
         for stats in self._invalidate():
             stats.requests += 1
             stats._missing.pop(str(result.key), None)
-            stats._files.setdefault(result.key, (result.source, result.size, proven))
+            stats._files.setdefault(result.key, (result.source, result.size, unproven_h1))
             if result.source is SourceKind.PEER and result.provider:
                 stats.providers.add(result.provider)
                 stats._provider_by_file.setdefault(result.key, result.provider)
@@ -102,15 +102,15 @@ class SessionStats:
         for stats in self._invalidate():
             stats._prefetched[result.key] = result.size
 
-    def unproven(self) -> list[FileKey]:
-        """Return the files that were neither verified nor listed in go.sum when they were served."""
-        return [key for key, (_, _, proven) in self._files.items() if not proven]
+    def unproven(self) -> dict[FileKey, str]:
+        """Return the hashes of the files that were neither verified nor listed in go.sum when they were served."""
+        return {key: h1 for key, (_, _, h1) in self._files.items() if h1}
 
     def record_proofs(self, keys: Iterable[FileKey]) -> None:
         """Mark files that were verified after they were served."""
         for key in keys:
             source, size, _ = self._files[key]
-            self._files[key] = source, size, True
+            self._files[key] = source, size, None
 
     def record_listing(self, name: str, withheld: str | None = None) -> None:
         """Record a successful version list or query. `withheld` describes a version that the cooldown hid from it."""
@@ -204,6 +204,7 @@ class SessionStats:
             {path: privacy.may_ask_sumdb(path) for path in paths.difference(self._is_verifiable)}
         )
         private = {path for path in paths if not self._is_verifiable[path]}
+        unproven = {key for key, (_, _, h1) in files.items() if h1 and key.module.path not in private}
         zips = [key for key in files if key.kind is FileKind.ZIP]
         with_zip = {key.module for key in zips}
         go_mods = [key for key in files if key.kind is FileKind.MOD and key.module not in with_zip]
@@ -218,7 +219,7 @@ class SessionStats:
                 "sources": dict(Counter(files[key][0].value for key in keys)),
                 "peers": len({provider_by_file[key] for key in keys if key in provider_by_file}),
                 "private": sum(key.module.path in private for key in keys),
-                "unproven": sum(not files[key][2] and key.module.path not in private for key in keys),
+                "unproven": sum(key in unproven for key in keys),
             }
 
         return {
@@ -230,7 +231,7 @@ class SessionStats:
             "go_mods": count(go_mods),
             "deltas": {"files": len(deltas), "bytes": sum(deltas.values())},
             "private": sum(path in private for path, _ in source_by_module),
-            "unproven": sum(not proven and key.module.path not in private for key, (_, _, proven) in files.items()),
+            "unproven": len(unproven),
             "missing": self._without_probes(files, self._missing.copy()),
             "held_back": withheld,
             "waited_s": round(self._total_wait, 3),

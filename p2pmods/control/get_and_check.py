@@ -18,7 +18,7 @@ from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from p2pmods.control.mesh_commands import MeshCommands
     from p2pmods.fetch.cache_contents import LocalFiles
@@ -67,7 +67,7 @@ class FileCommands:
         except StoreError:
             return {"unproven": None}
 
-    async def wait_proven(self, keys: Sequence[FileKey], timeout: float) -> set[FileKey]:
+    async def wait_proven(self, keys: Collection[FileKey], timeout: float) -> set[FileKey]:
         """Wait up to `timeout` seconds for the files to be verified, and return those that are."""
         modules = list(dict.fromkeys(key.module for key in keys))
         try:
@@ -75,6 +75,11 @@ class FileCommands:
             return await trio.to_thread.run_sync(self._filter_proven, keys)
         except StoreError:
             return set()
+
+    def filter_mismatched(self, hashes: Mapping[FileKey, str]) -> list[FileKey]:
+        """Return the files whose hash is not the one in their checksum record, if that is cached."""
+        records = self._prover.cached_hashes
+        return [key for key, h1 in hashes.items() if any(expected.h1 != h1 for expected in records(key))]
 
     def _filter_proven(self, keys: Iterable[FileKey]) -> set[FileKey]:
         return {key for key in keys if any(file.proven for file in self._store.indexed_copies(key))}

@@ -105,6 +105,7 @@ class SessionCounts(DownloadSummary):
     held_back: NotRequired[list[str]]  # versions that the cooldown withheld
     ahead: NotRequired[PrefetchReport]  # what was prefetched
     trouble: NotRequired[str | None]  # why files could not be cached; only for a session that uses the disk reserve
+    mismatched: NotRequired[list[str]]  # files that were served before the checksum database contradicted them
 
 
 class SessionReport(SessionCounts):

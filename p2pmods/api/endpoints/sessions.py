@@ -143,7 +143,10 @@ class SessionEndpoints:
                 proven = await self._file_commands.wait_proven(unproven, self._limits.late_proof_timeout)
                 session.stats.record_proofs(proven)
         providers = self._commands.mesh_commands.classify_peers(session.stats.providers)
-        return await self._report(session, ended_at, providers)
+        report = await self._report(session, ended_at, providers)
+        if mismatched := self._file_commands.filter_mismatched(unproven):
+            report["mismatched"] = list(map(str, mismatched))
+        return report
 
     async def _report(self, session: Session, now: float, providers: ProviderCounts | None = None) -> SessionReport:
         counts = await trio.to_thread.run_sync(session.stats.report, self._privacy)

@@ -53,7 +53,7 @@ MAX_REQUESTS: Final = 24  # Maximum number of concurrent requests. The node has 
 MAX_METADATA_SIZE: Final = 16 << 20  # Maximum size of a metadata file or version list, in bytes.
 MAX_SHOWN: Final = 20  # Maximum number of failures to print. --json lists all of them.
 CONNECT_TIMEOUT: Final = 10.0  # Seconds to connect over loopback. The node applies its own response timeouts.
-
+_MISMATCH: Final = "checksum mismatch: the download does not match the checksum database, so it was discarded"
 
 # Errors that leave a query unresolved: node errors, network errors and malformed responses.
 _RESOLVE_ERRORS: Final = (httpx.HTTPError, httpx.InvalidURL, UserError, MalformedData, InvalidPath, InvalidVersion)
@@ -180,7 +180,9 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):
             report = outcome.session.end()
-        failed, unproven = outcome.failed, outcome.unproven
+        # The node may serve a file before its record arrives, because the `go` command verifies what it receives.
+        failed = dict.fromkeys(report.get("mismatched", ()), _MISMATCH) | outcome.failed
+        unproven = None if "mismatched" in report else outcome.unproven
         if _has_downloaded(report) and (trouble := report.get("trouble")):
             cause = printable(trouble.partition("\nhint: ")[0], 500)
             advice = "hint: run this again once the data directory is writable and has free space"

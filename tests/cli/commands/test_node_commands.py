@@ -18,6 +18,9 @@ import trio
 
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.limits import ProofLimits
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.testing.upstream_faults import late
 from p2pmods.trust.evidence import SourceKind
 from tests.cli.reports import is_one_error, row
 from tests.cli.world import COLOR, GREET, NEWER, World, read_until
@@ -231,6 +234,16 @@ async def test_get_accepts_a_go_sum_a_go_mod_and_a_directory(world: World, up: s
         got = await world.p2pmods("get", target, "--json", cwd=project)
         assert got.status == 0, got.err
         assert json.loads(got.out)["modules"] == 2
+
+
+async def test_get_fails_if_a_record_that_arrives_late_contradicts_a_download(world: World) -> None:
+    tampered = make_module_zip(NEWER, {"greet.go": b"package evil\n"})
+    world.upstream.files[f"/{FileKey(NEWER, FileKind.ZIP).url_path}"] = tampered
+    world.upstream.fault("/lookup/", late(6 * ProofLimits().client_wait))
+    done = await world.p2pmods("get", world.project(NEWER, sums=False) / "go.mod")
+    assert done.status == 1
+    assert "checksum mismatch" in done.err
+    assert "all verified" not in done.out
 
 
 async def test_get_reports_failed_downloads_and_invalid_targets(world: World, up: subprocess.Popen[str]) -> None:

@@ -310,7 +310,9 @@ async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: 
         ann.on_network_changed(loopback_addresses(4001))
         async with announced(tag, 4002) as (_, bobs_id):
             assert (await next_hint(ann))[0] == bobs_id
-            await wait_until(lambda: not ann.statistics().problem)  # A hint can arrive before the announcement is out.
+            await wait_until(
+                lambda: not ann.statistics().problem
+            )  # A hint can arrive before the announcement is out.
 
 
 async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
