@@ -6,7 +6,8 @@
   one that repairs the project, so it gets a warning when it ends.
 - If a private module may be refused, `go` is told to request private modules from the node. That is not safe for a
   command that starts other programs: one of them could set GOPROXY, and send the private paths to that proxy. Such a
-  command fails afterward if it has downloaded a refused version.
+  command is not started if its project requires a refused private version, and fails afterward if it has downloaded
+  one for any other reason.
 """
 
 from __future__ import annotations
@@ -83,6 +84,10 @@ class RefusalGuard:
         if go.name in ("install", "run") and any("@" in target for target in go.targets):
             refused = self._refused_in_program(program)
             used = list(refused)
+        elif go.name in ("", "generate"):  # It may run any `go` command, which the node could not stop.
+            private = [item for module, item in refused.items() if self._unrouted.matches(module.path)]
+            name = printable(str(go) if go.name else Path(program).name)
+            return _lines(f"not running `{name}`, because this project requires", private)
         elif self._named or go.name == "get":
             used = [
                 module for module, package in self._named.items() if module in refused and cache.has(module, package)

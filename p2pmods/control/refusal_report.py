@@ -27,22 +27,10 @@ def refusals_report(
             {"module": mark.module.path, "version": mark.module.version, "reason": str(mark), "advice": mark.advice}
             for mark in filter(None, map(store.refusal, modules))
         ],
-        "covers": bool(patterns)
-        and (_may_deny_under(store, patterns) or any(patterns.matches(mark.module.path) for mark in saved)),
+        "covers": store.rules.may_deny_under(patterns) or any(patterns.matches(mark.module.path) for mark in saved),
         "projects": [
             project.directory
             for project in projects
             if any(key.kind is FileKind.ZIP and store.refusal(key) for key in project.needs)
         ],
     }
-
-
-def _may_deny_under(store: Store, patterns: Patterns) -> bool:
-    """Return whether the rules may deny a module that matches `patterns`. A wildcard counts as matching anything."""
-    others = [text.strip("/").lower().split("/") for text in str(patterns).split(",") if text]
-    denied = (pattern.lower().split("/") for rule in store.rules.deny for pattern in rule.patterns)
-    return bool(store.rules.allow) or any(
-        all(a == b or not set(a + b).isdisjoint("*?[\\") for a, b in zip(one, other, strict=False))
-        for one in denied
-        for other in others
-    )

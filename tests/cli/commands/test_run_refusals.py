@@ -108,3 +108,13 @@ async def test_a_program_that_downloads_a_refused_private_version_fails(world):
     command = [sys.executable, "-c", "import sys; open(sys.argv[1], 'w').close()", download / "v1.0.0.zip"]
     result = await world.p2pmods("run", "--", *command, P2PMODS_DENY=DENY, GOPRIVATE="example.com")
     assert (result.status, "see SEC-142" in result.err) == (1, True)
+
+
+async def test_run_starts_no_program_in_a_project_that_requires_a_refused_private_version(world):
+    env, directory = {"P2PMODS_DENY": DENY, "GOPRIVATE": "example.com"}, world.project(GREET)
+    with world.started("up", **env):
+        await wait_until((world.data / "node.json").exists)
+        for command in ([sys.executable, "-c", "print('started')"], ["go", "generate"]):
+            result = await world.p2pmods("run", "--", *command, cwd=directory, **env)
+            assert (result.status, result.out) == (1, "")
+            assert ("not running" in result.err, "see SEC-142" in result.err) == (True, True)
