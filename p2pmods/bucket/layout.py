@@ -6,12 +6,14 @@ static GOPROXY. A module's file is at `FileKey.url_path`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import escape_path
 
 if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
+
+ID_KEY: Final = "p2pmods-bucket-id"  # the first object that a writer creates
 
 
 def file_key(key: FileKey) -> str:

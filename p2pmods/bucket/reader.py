@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.bucket.client import BUCKET, NoPermission, TooLarge
+from p2pmods.bucket.layout import ID_KEY
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.request_context import is_command_offline
 from p2pmods.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
@@ -42,14 +43,14 @@ class BucketReader:
     """Fail-fast and last-resort reads from `bucket`. They raise the same errors as its methods, and log them.
 
     `problem` is the failure that opened the circuit breaker, or None while it is closed. `denial` is set while
-    the bucket denies reads and no object is known to be readable. It leaves the breaker closed, because S3 also
-    denies the read of a missing object if the credentials may not list.
+    the bucket denies even the objects that should exist. It leaves the breaker closed, because S3 also denies the
+    read of a missing object if the credentials may not list.
     """
 
     def __init__(self, bucket: Bucket, nursery: Tasks) -> None:
         self.problem: SourceError | None = None
         self.denial: NoPermission | None = None
-        self._readable_key: str | None = None  # of the latest successful read, until that key is denied too
+        self._readable_key = ID_KEY  # of the latest successful read
         self._bucket = bucket
         self._limits = bucket.limits
         self._nursery = nursery
@@ -168,24 +169,28 @@ class BucketReader:
         except NoPermission as error:
             # This is also S3's answer for a missing object if the credentials may read but not list.
             self._permission_log.failed(error.reason, bucket=self._bucket.url, hint=error.advice)
-            if self._readable_key is None:
-                self.denial = error
-            elif not self._is_confirming:
+            if not self._is_confirming:
                 self._is_confirming = True
-                self._nursery.start_soon(self._confirm_denial, self._readable_key)
+                self._nursery.start_soon(self._confirm_denial, error)
             raise
         except SourceError as error:
             self._failed(error, started if is_last_resort else math.inf)
             raise
 
-    async def _confirm_denial(self, key: str) -> None:
-        """Tell revoked credentials from a missing object, by requesting an object that was readable."""
+    async def _confirm_denial(self, denial: NoPermission) -> None:
+        """Tell a missing permission from a missing object, by requesting objects that should exist."""
+        readable_key = self._readable_key
         try:
-            await self._bucket.get(key, 0)
-        except NoPermission as error:
-            self.denial, self._readable_key = error, None
+            for key in dict.fromkeys((readable_key, ID_KEY)):  # The first may have been deleted.
+                with suppress(NoPermission, NotFound):
+                    with suppress(TooLarge):
+                        await self._bucket.get(key, 0)
+                    self.denial = None
+                    return
+            if readable_key == self._readable_key:  # Otherwise a read has just succeeded.
+                self.denial = denial
         except SourceError:
-            pass  # A readable object exceeds the limit of 0 bytes.
+            pass  # An outage says nothing about permissions.
         finally:
             self._is_confirming = False
 

@@ -49,7 +49,6 @@ class Withdrawals:
     def __init__(self, store: Store, local_files: LocalFiles, alarms: Alarms, projects: Projects) -> None:
         self._store = store
         self._local_files = local_files
-        self.has_file = local_files.has_usable
         self._alarms = alarms
         self._projects = projects
         self._lock = trio.Lock()

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from p2pmods.bucket.client import Bucket
     from p2pmods.bucket.reader import BucketReader
     from p2pmods.config import Config
-    from p2pmods.gomod.module import ModuleVersion
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
@@ -59,17 +58,11 @@ def build_sharing(
     key, peer_sumdb = core.key, sumdb.for_peers
     build_cache = _new_build_cache(context, core)
     signer = ManifestSigner(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
-    reports = WithdrawalReports(
-        fetch.policy_check, swarms.meshes, fetch.withdrawals.has_file, background, limits.policy
-    )
     writer = _build_bucket_writer(context, core, sumdb, ingest, signer, bucket)
-
-    def report_withdrawal(module: ModuleVersion, senders: set[str]) -> None:
-        reports.send(module, senders)
-        if writer is not None:
-            writer.wake()
-
-    fetch.withdrawals.report = report_withdrawal  # a cycle: a received report can lead to a withdrawal
+    reports = WithdrawalReports(
+        fetch.policy_check, swarms.meshes, fetch.local_files, writer, background, limits.policy
+    )
+    fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal
     bucket_report = partial(_bucket_report, context.config, reader, writer)
     if peer_sumdb is None:
         return SharingParts(build_cache=build_cache, share=None, bucket_writer=writer, bucket_report=bucket_report)

@@ -90,6 +90,10 @@ class FileUploader:
     def _is_hidden(self, module: ModuleVersion) -> bool:
         return self._signer is None and not self._privacy.may_tell_peers(module.path)
 
+    async def has(self, key: FileKey) -> bool:
+        """Return whether the bucket has the file. It is not asked about a path that it must not see."""
+        return not self._is_hidden(key.module) and await self._bucket.head(file_key(key)) is not None
+
     async def object_sizes(self, path: str) -> dict[str, int]:
         """Return the key and size of each object of the module `path`."""
         sizes: dict[str, int] = {}

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.bucket.client import BUCKET, NoPermission
+from p2pmods.bucket.layout import ID_KEY
 from p2pmods.concurrency.backoff import Retry
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.errors import SourceError, StoreError, SumdbError
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
     from p2pmods.store.index.bucket_queue import QueuedVersion
     from p2pmods.store.store import Store
 
-ID_KEY: Final = "p2pmods-bucket-id"
 ID_SIZE: Final = 32  # hex digits
 _PERMISSION_ADVICE: Final = "allow the credentials to list, read and write objects, or set `bucket_write = false`"
 _FAILURES: Final = (SourceError, SumdbError, StoreError)
@@ -88,6 +88,7 @@ class BucketWriter:
         self._problem: str | None = None
         self._removed: set[Mark] = set()  # the malware that is known not to be in the bucket
         self._removal_problem: str | None = None  # separate, because it must not hold up the uploads
+        self.has_file = files.has
         bucket.on_damaged = self._on_damaged
 
     def report(self) -> BucketUploadsReport:

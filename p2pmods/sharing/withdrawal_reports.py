@@ -1,6 +1,7 @@
 """Reports to and from peers that the upstream has withdrawn a version.
 
-A report proves nothing, so it only makes the receiver check with its own upstream, and only for a zip that it has.
+A report proves nothing, so it only makes the receiver check with its own upstream, and only for a zip that it has,
+or that is in the bucket that it writes to.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.errors import InvalidPath, InvalidVersion
+from p2pmods.errors import InvalidPath, InvalidVersion, SourceError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import WithdrawalReport
 from p2pmods.util.token_bucket import PeerRateLimiter
@@ -19,26 +20,30 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.limits import PolicyLimits
     from p2pmods.fetch.upstream_block_check import PolicyCheck
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.sharing.bucket_writer import BucketWriter
 
 
 class WithdrawalReports:
-    """Sends and receives reports in all `meshes`. `has_file` says whether this node has a file."""
+    """Sends and receives reports in all `meshes`. `writer` is None unless this node writes to a bucket."""
 
     def __init__(
         self,
         policy_check: PolicyCheck,
         meshes: Callable[[], Sequence[Mesh]],
-        has_file: Callable[[FileKey], bool],
+        local_files: LocalFiles,
+        writer: BucketWriter | None,
         nursery: Tasks,
         limits: PolicyLimits,
     ) -> None:
         self._policy_check = policy_check
         self._meshes = meshes
-        self._has_file = has_file
+        self._local_files = local_files
+        self._writer = writer
         self._nursery = nursery
         self._rate = PeerRateLimiter(limits.report_rate_per_peer, limits.report_rate)
 
@@ -46,7 +51,9 @@ class WithdrawalReports:
         mesh.links.on(WithdrawalReport, self._receive)
 
     def send(self, module: ModuleVersion, senders: set[str]) -> None:
-        """Report `module` to the peers that sent it, and to those that the directory lists as having its zip."""
+        """Report `module` to this node's bucket writer, and to the peers that sent it or may have its zip."""
+        if self._writer is not None:
+            self._writer.wake()
         for mesh in self._meshes():
             if mesh.policy.may_ask(module.path) and not mesh.lookups.is_alone:
                 self._notify(mesh, module, senders)
@@ -54,8 +61,9 @@ class WithdrawalReports:
                     self._nursery.start_soon(self._notify_holders, mesh, module, senders)
 
     async def _notify_holders(self, mesh: Mesh, module: ModuleVersion, notified: set[str]) -> None:
+        """Notify the holders in the directory, and the seeds, whose buckets keep the zips that they have evicted."""
         holders = await mesh.lookups.locate(FileKey(module, FileKind.ZIP))
-        self._notify(mesh, module, {holder.node for holder in holders} - notified)
+        self._notify(mesh, module, {*(holder.node for holder in holders), *mesh.replication.seeds()} - notified)
 
     def _notify(self, mesh: Mesh, module: ModuleVersion, nodes: set[str]) -> None:
         for node in nodes:
@@ -65,6 +73,16 @@ class WithdrawalReports:
         report: WithdrawalReport = call.message
         with suppress(InvalidPath, InvalidVersion):
             key = FileKey(ModuleVersion(report.path, report.version), FileKind.ZIP)
-            if self._has_file(key) and self._rate.allow(call.peer, now=trio.current_time()):
-                self._policy_check.recheck(key.module)
+            if self._local_files.has_usable(key):
+                if self._rate.allow(call.peer, now=trio.current_time()):
+                    self._policy_check.recheck(key.module)
+            elif self._writer is not None and self._rate.allow(call.peer, now=trio.current_time()):
+                self._nursery.start_soon(self._recheck_in_bucket, self._writer, key)
         await trio.lowlevel.checkpoint()
+
+    async def _recheck_in_bucket(self, writer: BucketWriter, key: FileKey) -> None:
+        """Ask the upstream about a zip that is in the bucket, or that may be, because the bucket does not answer."""
+        with suppress(SourceError):
+            if not await writer.has_file(key):
+                return
+        self._policy_check.recheck(key.module)

@@ -9,9 +9,13 @@ from urllib.parse import quote
 import pytest
 from structlog.testing import capture_logs
 
+from p2pmods.bucket.client import Bucket, NoPermission
+from p2pmods.bucket.layout import ID_KEY
 from p2pmods.bucket.limits import BucketLimits
+from p2pmods.bucket.reader import BucketReader
 from p2pmods.concurrency.backoff import Backoff
 from p2pmods.concurrency.singleflight import gather
+from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.sumdb.records import lookup_path
@@ -268,6 +272,22 @@ async def test_credentials_that_cannot_list_still_read_what_exists(world, s3):
         sources = [(await client.file(module, "mod")).headers["P2pmods-Source"] for module in (missing, WIDGET)]
         assert (await client.status())["bucket"]["problem"] is None
     assert sources == ["upstream", "bucket"]
+
+
+@pytest.mark.parametrize("has_id", [False, True])
+async def test_a_denied_read_counts_only_if_the_id_cannot_be_read_either(s3, has_id):
+    s3.files |= {"/modules/deleted": b"1"} | ({f"/modules/{ID_KEY}": b"1"} if has_id else {})
+    s3.fault("missing", faults.status(403, "<Error><Code>AccessDenied</Code></Error>"))
+    for has_read in (False, True):
+        async with open_tasks() as tasks:
+            reader = BucketReader(Bucket("s3://modules"), tasks)
+            if has_read:
+                await reader.get("deleted", 1, is_last_resort=True)
+                del s3.files["/modules/deleted"]
+            with pytest.raises(NoPermission):
+                await reader.get("missing", 1, is_last_resort=True)
+            await wait_until(lambda reader=reader: not reader._is_confirming)
+        assert (reader.denial is None) == has_id
 
 
 @pytest.mark.parametrize("has_worked", [False, True])

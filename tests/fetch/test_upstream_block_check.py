@@ -477,8 +477,7 @@ async def test_a_flood_of_reports_causes_few_probes(world, lan, monkeypatch):
     ann, bob = await two_nodes(lan)
     rechecks, received = [], []
     monkeypatch.setattr(PolicyCheck, "recheck", lambda _self, module: rechecks.append(module))
-    refusal = ann.node.store.refusal
-    monkeypatch.setattr(ann.node.store, "refusal", lambda subject: received.append(subject) or refusal(subject))
+    monkeypatch.setattr(ann.node.fetcher.local_files, "has_usable", lambda key: received.append(key) or True)
     for _ in range(20):
         await bob.node.mesh.links.notify(ann.node_id, WithdrawalReport(WIDGET.path, WIDGET.version))
     await wait_until(lambda: received.count(ZIP) >= 20)
