@@ -20,7 +20,6 @@ from p2pmods.config.private_lists import MAX_LIST_LENGTH
 from p2pmods.config.values import PUBLIC_SWARM
 from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
 from p2pmods.control.refusal_report import refusals_report
-from p2pmods.control.store_commands import StoreCommands, verify_files
 from p2pmods.control.store_reports import held_report, refused_report, why_report
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.gomod.module import ModuleVersion
@@ -32,6 +31,7 @@ from p2pmods.protocol.membership.messages import MAX_REVOKED
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from p2pmods.control.store_commands import StoreCommands
     from p2pmods.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.reports.dashboard import RefusedReport
     from p2pmods.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
@@ -182,9 +182,7 @@ async def _clear(node: CommandTarget, request: CommandRequest) -> ClearReport:
 
 @command("POST", "verify")
 async def _verify(node: CommandTarget, request: CommandRequest) -> VerifyReport:
-    parts = verify_files(
-        node.commands.store, None if request.body.get("all") is True else await parse_modules(request.body)
-    )
+    parts = node.commands.verify(None if request.body.get("all") is True else await parse_modules(request.body))
     checked, bad = 0, []
     while (part := await trio.to_thread.run_sync(next, parts, None)) is not None:
         checked += part[0]

@@ -191,7 +191,13 @@ class Importer:
             for module, module_keys in by_module.items():
                 nursery.start_soon(import_one, module, module_keys)
         await self._write_behind.wait_empty()
-        return await trio.to_thread.run_sync(lambda: list(map(self._confirm_stored, results)))
+        confirmed = await trio.to_thread.run_sync(lambda: list(map(self._confirm_stored, results)))
+        stored = (
+            result.key for result in confirmed if result.outcome in (ImportOutcome.IMPORTED, ImportOutcome.HELD)
+        )
+        zips = [key.module for key in stored if key.kind is FileKind.ZIP]
+        await trio.to_thread.run_sync(self._store.file_rows.record_imports, zips)
+        return confirmed
 
     async def _import_module(
         self, job: ImportJob, log: RemoteLog, module: ModuleVersion, keys: list[FileKey]

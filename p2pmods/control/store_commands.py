@@ -117,25 +117,26 @@ class StoreCommands:
         except StoreError:
             return None
 
+    def verify(self, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[DamagedFile]]]:
+        """Read back the stored and pinned files of `modules`, or of all modules if it is None, one batch at a time.
 
-def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[DamagedFile]]]:
-    """Read back the stored files of `modules`, or of all modules if it is None, one batch at a time.
+        Each step blocks, and yields the number of files read and the damaged ones. Raises StoreError.
+        """
+        for page in self._own_files(modules):
+            for files in _batches(page, self.store.limits.verify_batch_bytes):
+                bad = self.store.find_damaged(files)
+                yield (
+                    len(files),
+                    [{"module": str(key.module), "file": key.kind.value, "reason": bad[key]} for key in bad],
+                )
 
-    Each step blocks, and yields the number of files read and the damaged ones. Raises StoreError.
-    """
-    for page in store.pages() if modules is None else _stored_files(store, modules):
-        for files in _batches(page, store.limits.verify_batch_bytes):
-            bad = store.find_damaged(files)
-            yield (
-                len(files),
-                [{"module": str(key.module), "file": key.kind.value, "reason": bad[key]} for key in bad],
-            )
-
-
-def _stored_files(store: Store, modules: Sequence[ModuleVersion]) -> Iterator[list[StoredFile]]:
-    for module in modules:
-        found = [held for kind in FileKind for held in store.indexed_copies(FileKey(module, kind))]
-        yield [held for held in found if not held.in_module_cache]
+    def _own_files(self, modules: Sequence[ModuleVersion] | None) -> Iterator[list[StoredFile]]:
+        if modules is None:
+            yield from self.store.pages()
+            yield from map(self.store.pinned.files_for, {key.module for key, _ in self.store.pinned.hashes()})
+        for module in modules or ():
+            found = (file for kind in FileKind for file in self.local_files.recorded(FileKey(module, kind)))
+            yield [file for file in found if not file.in_module_cache]
 
 
 def _batches(files: list[StoredFile], max_bytes: int) -> Iterator[list[StoredFile]]:

@@ -133,7 +133,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
 
 def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
-    count, rows = store.search(text, MAX_LISTED)
+    count, rows = store.file_rows.search(text, MAX_LISTED)
     return {
         "count": count,
         "modules": [

@@ -22,9 +22,9 @@ from p2pmods.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-    from p2pmods.policy.marks import Mark
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
+    from p2pmods.store.types import CachedVersion
 
 
 class Copy(NamedTuple):
@@ -37,8 +37,8 @@ class Copy(NamedTuple):
 class LocalFiles:
     """Answers questions about all places at once. It reads no zip, and serves nothing.
 
-    A file is `held` (cached) if it is on disk and its version is not refused. `in_memory` yields the copies of a file
-    that a running node has not written.
+    A file is `held` (cached) if it is on disk, its version is not refused, and it does not rest on the signatures of
+    nodes that are no longer trusted. `in_memory` yields the copies of a file that a running node has not written.
     """
 
     def __init__(
@@ -50,15 +50,20 @@ class LocalFiles:
         self._store = store
         self._module_cache = module_cache
         self._in_memory = in_memory
+        self.refusal = store.refusal
 
     def copies(self, key: FileKey) -> Iterator[Copy]:
         """Yield the copies of a file in all places, even if it is refused. Blocks briefly. Raises StoreError."""
         yield from self._in_memory(key)
         cache = self._module_cache if self._is_in_module_cache(key) else None
-        yield from (_copy(row) for row in self._store.rows_for(key) if cache or not row.in_module_cache)
-        yield from (_copy(file) for file in self._store.pinned.files_for(key.module) if file.key == key)
+        yield from (_copy(file) for file in self.recorded(key) if cache or not file.in_module_cache)
         if cache is not None:
             yield Copy(cache.read_h1(key))
+
+    def recorded(self, key: FileKey) -> list[StoredFile]:
+        """Return those `copies` that the index lists, with their paths. Blocks briefly. Raises StoreError."""
+        pinned = (file for file in self._store.pinned.files_for(key.module) if file.key == key)
+        return [*self._store.rows_for(key), *pinned]
 
     def has_version(self, module: ModuleVersion) -> bool:
         """Return whether any file of the version has `copies`."""
@@ -77,37 +82,37 @@ class LocalFiles:
         Refused versions are left out. So are pinned files, because a version list has no hashes.
         """
         found: dict[str, set[FileKind]] = {}
-        cached = [] if self._module_cache is None else self._module_cache.versions(path)
-        for held in (*self._store.versions(path), *cached):
+        distrusted = {key.module.version for key in self._store.distrusted(path)}
+        stored = (held for held in self._store.versions(path) if held.version not in distrusted)
+        for held in (*stored, *self._module_cache_versions(path)):
             found.setdefault(held.version, set()).update(kind for kind in FileKind if getattr(held, kind.value))
         return {
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
         }
 
-    def refusal(self, subject: ModuleVersion | FileKey) -> Mark | None:
-        """Return why a version, or one of its files, may not be used, or None if it may."""
-        return self._store.refusal(subject)
-
     def refused_versions(self, path: str) -> set[str]:
         """Return the versions of the module `path` that this machine has or had, but may not use. Blocks."""
         if not self._store.policy.covers(path):
             return set()
-        cached = [] if self._module_cache is None else self._module_cache.versions(path)
-        versions = {
-            *self._store.policy.versions(path),
-            *(held.version for held in (*self._store.versions(path), *cached)),
-        }
+        cached = (*self._store.versions(path), *self._module_cache_versions(path))
+        versions = {*self._store.policy.versions(path), *(held.version for held in cached)}
         return {version for version in versions if self.refusal(ModuleVersion(path, version))}
+
+    def _module_cache_versions(self, path: str) -> list[CachedVersion]:
+        return [] if self._module_cache is None else self._module_cache.versions(path)
 
     def is_held(self, key: FileKey, h1: str | None = None) -> bool:
         """Return whether the file is cached for a client whose go.sum has the hash `h1`, if any."""
         return self._store.has(key) or self._is_outside_store(key, h1)
 
     def filter_held(
-        self, keys: Collection[FileKey], listed_h1: Callable[[FileKey], str | None] = lambda _key: None
+        self, keys: Collection[FileKey], listed_h1: Callable[[FileKey], str | None] | None = None
     ) -> set[FileKey]:
-        """Return those of `keys` for which `is_held` is true, with one query. Blocks."""
-        held = self._store.filter_stored(keys)
+        """Return those of `keys` for which `is_held` is true, with one query. Blocks.
+
+        `listed_h1` returns a file's hash in the client's go.sum. Without it, any pinned copy counts.
+        """
+        held, listed_h1 = self._store.filter_stored(keys), listed_h1 or dict(self._store.pinned.hashes()).get
         return held | {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
 
     def _is_outside_store(self, key: FileKey, h1: str | None) -> bool:

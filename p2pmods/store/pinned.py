@@ -47,6 +47,7 @@ class PinnedFiles:
         self._directory = layout.pinned
         self._tmp = layout.tmp
         self._side_tables = side_tables
+        self.hashes = side_tables.all_pinned  # It also lists files that have been evicted.
         # For each path: the key and fingerprint at the time of the check, and its result or error.
         self._check_results: BoundedDict[Path, tuple[FileKey, str, CheckedFile | MalformedData | ZipRefused]]
         self._check_results = BoundedDict(_MAX_CACHED_CHECKS)
@@ -94,6 +95,19 @@ class PinnedFiles:
             raise entry[2].with_traceback(None)
         return entry[2], fingerprint
 
+    def find_damage(self, file: StoredFile) -> str | None:
+        """Read one of `files_for` again. If it is corrupt, delete it. Return why it is corrupt or cannot be read."""
+        self._check_results.pop(file.path, None)
+        try:
+            with suppress(MalformedData, ZipRefused):
+                if self.check(file.key, file.path)[0].h1 == file.h1:
+                    return None
+        except OSError as error:
+            return None if isinstance(error, FileNotFoundError) else f"cannot be read: {error.strerror}"
+        fs.remove(file.path)
+        self._bytes = None
+        return "corrupt; it was deleted, so download or import it again"
+
     def save(self, verified: VerifiedFile, content: TempFile | bytes) -> None:
         """Store a file that was admitted because of its go.sum hash.
 
@@ -139,7 +153,7 @@ class PinnedFiles:
         """
         with suppress(StoreError, OSError):
             if files := self.files_for(module):
-                shared = {h1 for key, h1 in self._side_tables.all_pinned() if key.module != module}
+                shared = {h1 for key, h1 in self.hashes() if key.module != module}
                 for file in files:
                     if file.h1 not in shared:
                         fs.remove(file.path)
@@ -162,7 +176,7 @@ class PinnedFiles:
             names = {path.name for path in self._directory.iterdir() if not self.is_expendable(path)}
         except OSError:
             return set()
-        recorded = self._side_tables.all_pinned() if names else []
+        recorded = self.hashes() if names else []
         return {
             key.module
             for key, h1 in recorded

@@ -64,7 +64,6 @@ if TYPE_CHECKING:
     from p2pmods.policy.rules import Rules
     from p2pmods.store.datadir.lifecycle import Lock
     from p2pmods.store.index.audit import AuditLog
-    from p2pmods.store.index.database import Row
     from p2pmods.store.limits import StoreLimits
     from p2pmods.trust.evidence import Evidence, Source
     from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile
@@ -122,6 +121,11 @@ class Store:
 
     def __init__(self, core: StoreCore, lock: Lock) -> None:
         self._core = core
+        self.policy: Marks = core.marks  # the marks and rules, which decide whether a version may be used
+        self.refusal = core.marks.refusal
+        self.check_allowed = core.marks.check
+        self.marks = core.marks.lookup
+        self.all_marks = core.marks.all
         self._generation_rules = self.rules  # the rules that `generation` has accounted for
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
@@ -189,11 +193,6 @@ class Store:
             self._generation_rules = rules
             self._core.generation += 1
         return self._core.generation
-
-    @property
-    def policy(self) -> Marks:
-        """The marks and rules, which decide whether a version may be used."""
-        return self._core.marks
 
     @property
     def rules(self) -> Rules:
@@ -266,9 +265,11 @@ class Store:
             self._core.disk_error = str(error)
             return None
 
-    def find_damaged(self, files: Iterable[StoredFile]) -> dict[FileKey, str]:
-        """Verify `files`, quarantine the corrupt ones, and return their keys with the reasons. Blocks."""
-        return self._verifier.find_damaged(files)
+    def find_damaged(self, files: Sequence[StoredFile]) -> dict[FileKey, str]:
+        """Verify stored or pinned `files`, remove the corrupt ones, and return why each failed. Blocks."""
+        pinned = [file for file in files if file.path.parent == self._core.layout.pinned]
+        damaged = {file.key: reason for file in pinned if (reason := self.pinned.find_damage(file))}
+        return damaged | self._verifier.find_damaged(file for file in files if file not in pinned)
 
     async def scrub(self) -> ScrubReport:
         """Slowly verify every file that has not been read for `limits.scrub_interval`. Raises StoreError.
@@ -309,6 +310,12 @@ class Store:
         """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
         return not stored.evidence or evidence_strength(stored.evidence, self._core.signers) > 0
 
+    def distrusted(self, path: str) -> set[FileKey]:
+        """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""
+        signers = self._core.signers
+        signed = self._core.rows.signed(path) if signers.allowed or signers.required > 1 else ()
+        return {row.key for row in signed if not self.is_still_trusted(row)}
+
     def indexed_copies(self, key: FileKey) -> list[StoredFile]:
         """Return `rows_for(key)`, or nothing if the file is refused."""
         return [] if self._core.marks.lookup(key) else self.rows_for(key)
@@ -321,11 +328,12 @@ class Store:
     def has(self, key: FileKey) -> bool:
         """Return whether `filter_stored` would include `key`. A `get` that follows reuses the query."""
         row = None if self._core.marks.lookup(key) else self._core.rows.get(key)
-        return row is not None and not row.synthesized
+        return row is not None and not row.synthesized and self.is_still_trusted(row)
 
     def filter_stored(self, keys: Iterable[FileKey]) -> set[FileKey]:
-        """Return the keys that are in the store. Blocks in proportion to their number. Raises StoreError."""
-        return self._core.rows.filter_stored([key for key in keys if not self._core.marks.lookup(key)])
+        """Return the keys that the store can serve. Blocks in proportion to their number. Raises StoreError."""
+        stored = self._core.rows.filter_stored([key for key in keys if not self._core.marks.lookup(key)])
+        return stored.difference(*map(self.distrusted, {key.module.path for key in stored}))
 
     def filter_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
         """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any proof.
@@ -365,20 +373,19 @@ class Store:
             yield page
             page = self._core.rows.page(page[-1].key, self.limits.page_size)
 
-    def search(self, text: str, limit: int) -> tuple[int, list[Row]]:
-        """Find cached versions by name; see `FileRows.search`. Blocks."""
-        return self._core.rows.search(text, limit)
-
     def published_paths(self) -> list[str]:
         """Return the module paths that have a version published on this node. Blocks. Raises StoreError."""
         return self._core.rows.published_paths()
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
-        """Return the versions of `path` whose zips were published or imported. Blocks. Raises StoreError.
+        """Return the versions of `path` whose trusted zips were published or imported. Blocks. Raises StoreError.
 
         Reading a public version from the node's own bucket, at `bucket_url`, is a download and does not count.
         """
-        return self._core.rows.imported_versions(path, bucket_url)
+        distrusted = {key.module.version for key in self.distrusted(path)}
+        return [
+            version for version in self.file_rows.imported_versions(path, bucket_url) if version not in distrusted
+        ]
 
     def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions of a module path that have files in the store, in semver order."""
@@ -553,21 +560,6 @@ class Store:
     def reinstate(self, mark: Mark) -> None:
         """Remove a mark that `withdraw` set. Blocks briefly. Raises StoreError."""
         self._withdrawer.lift(mark.module, mark.state)
-
-    def refusal(self, subject: ModuleVersion | FileKey) -> Mark | None:
-        """Return why a version, or one of its files, may not be used from any source, or None if it may."""
-        return self._core.marks.refusal(subject)
-
-    def check_allowed(self, subject: ModuleVersion | FileKey) -> None:
-        """Raise VersionRefused if `subject` must not be served, even from the module cache."""
-        self._core.marks.check(subject)
-
-    def marks(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
-        """Return the marks that stop a version, or one of its files, from being served. Usually there are none."""
-        return self._core.marks.lookup(subject)
-
-    def all_marks(self) -> list[Mark]:
-        return self._core.marks.all()
 
     # Saved upstream responses
 

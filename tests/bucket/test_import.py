@@ -177,3 +177,24 @@ async def test_an_imported_version_is_listed_unless_it_is_removed(
         await trio.to_thread.run_sync(node.node.store.remove, newer)
         assert (await node.get(f"/{WIDGET.path}/@v/list")).text == "v1.0.0\n"
         assert (await node.get(f"/{WIDGET.path}/@latest")).json()["Version"] == "v1.0.0"
+
+
+@pytest.mark.parametrize("outage", [False, True])
+async def test_a_version_that_was_cached_before_its_import_is_listed(
+    world: World, tmp_path: Path, outage: bool
+) -> None:
+    newer = world.publish(ModuleVersion(WIDGET.path, "v1.1.0"))
+    world.publish()
+    async with world.node() as node:
+        for kind in ("mod", "zip"):
+            assert (await node.file(newer, kind)).status_code == 200
+        await node.wait_proven()
+        world.upstream.remove(newer)
+        assert (await node.get(f"/{WIDGET.path}/@v/list")).text == "v1.0.0\n"
+        shutil.copytree(node.node.config.data / "modules", tmp_path / "stick")
+        assert not (await import_all(node, DirectorySource(tmp_path / "stick"))).failures
+        if outage:
+            world.upstream.fault("/@v/list", faults.status(503))
+        assert "v1.1.0" in (await node.get(f"/{WIDGET.path}/@v/list")).text
+    async with world.node(offline=True) as node:
+        assert "v1.1.0" in (await node.get(f"/{WIDGET.path}/@v/list")).text.split()

@@ -14,6 +14,7 @@ import trio.testing
 from p2pmods.config.values import DiskLimit
 from p2pmods.control import store_commands
 from p2pmods.errors import StoreChanged, StoreError
+from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.maintenance import disk_limit as disk_limiter
 from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
@@ -323,10 +324,19 @@ def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(limited: Limi
 @pytest.mark.limits(store=StoreLimits(verify_batch_bytes=500))
 def test_verify_reads_a_bounded_part_at_a_time(limited: LimitedStore) -> None:
     files = [file for page in limited.store.pages() for file in page]
-    parts = list(store_commands.verify_files(limited.store, None))
+    commands = store_commands.StoreCommands(
+        limited.store,
+        LocalFiles(limited.store, None),
+        privacy=None,
+        has_sumdb=False,
+        in_module_cache=lambda: None,
+        is_scanned=lambda: True,
+        build_status=lambda commands: commands.store_status(None),
+    )
+    parts = list(commands.verify(None))
     assert len(parts) > 1
     assert sum(count for count, _ in parts) == len(files)
-    assert sum(count for count, _ in store_commands.verify_files(limited.store, MODULES[:1])) == len(FileKind)
+    assert sum(count for count, _ in commands.verify(MODULES[:1])) == len(FileKind)
 
 
 def test_percentage_limit_applies_to_the_stores_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

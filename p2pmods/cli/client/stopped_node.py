@@ -29,6 +29,7 @@ from p2pmods.policy.rules import Rules
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 from p2pmods.store.module_cache import ModuleCache
+from p2pmods.trust.manifest import Signers
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -76,10 +77,19 @@ class StoppedNode(TypedClient):
 
 
 def local_files_in(store: Store, config: Config | None) -> LocalFiles:
-    """Put the rules of `config` into effect in `store`, and return the view that a node would have."""
-    rules = Rules() if config is None else Rules(config.deny, config.allow)
+    """Put the rules and signers of `config` into effect in `store`, and return the view that a node would have."""
+    if config is None:
+        return LocalFiles(store, None)
+    rules = Rules(config.deny, config.allow)
     store.set_rules(lambda: rules)
-    return LocalFiles(store, ModuleCache(config.module_cache) if config and config.module_cache else None)
+    store.set_trusted_signers(Signers(frozenset(config.signers), config.need, _saved_node_id(store.data) or ""))
+    return LocalFiles(store, ModuleCache(config.module_cache) if config.module_cache else None)
+
+
+def _saved_node_id(data: Path) -> str | None:
+    with suppress(P2pmodsError):
+        return node_id(load_or_create(data, b"")) if (data / FILE_NAME).is_file() else None
+    return None
 
 
 @dataclass(frozen=True)
@@ -117,7 +127,5 @@ class _DirectoryState:
 
     def _status(self, config: Config | None, commands: StoreCommands) -> StatusReport:
         report = commands.store_status(None if config is None else limit_in_bytes(config.disk_limit, self.data))
-        if (self.data / FILE_NAME).is_file():
-            with suppress(P2pmodsError):
-                report["node_id"] = node_id(load_or_create(self.data, b""))
+        report["node_id"] = _saved_node_id(self.data)
         return report

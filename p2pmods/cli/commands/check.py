@@ -18,7 +18,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.go.offline_proxy_server import local_proxy
-from p2pmods.cli.go.package_loader import GoLoader, LoadResult
+from p2pmods.cli.go.package_loader import GoLoader
 from p2pmods.cli.go.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
@@ -40,7 +40,7 @@ from p2pmods.store.pinned import pinned_path
 from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.gocmd.project import GoFiles
@@ -147,32 +147,37 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
     if loaded.is_complete:
         if not loaded.packages:
             return None
-        ready = _ready_verdict(loaded, proxy.served)
-        return _with_denied(ready, _locate_files(data, ready.required, files)[2])
+        required = _required_files([*proxy.served, *(FileKey(module, FileKind.ZIP) for module in loaded.modules)])
+        located = _locate_files(data, required, files)
+        # The node decides about its own files, because it may no longer trust their signers.
+        own = {str(key) for key in proxy.served if not any((root / key.url_path).is_file() for root in roots[1:])}
+        states = {state: [name for name in located.states[state] if name in own] for state in ("peer", "nowhere")}
+        unserved = {*states["peer"], *states["nowhere"]}
+        states["here"] = [name for name in map(str, required.all) if name not in unserved]
+        holders = located.holders if unserved else None
+        return _with_denied(replace(located, builds=not unserved, states=states, holders=holders))
     missing = [key for key in proxy.missing if key.kind is not FileKind.INFO]
     if not missing:
-        states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
+        states = {"here": [], "peer": [], "nowhere": []}
         return BuildVerdict(False, RequiredFiles((), None, None), states, None, loaded.go_errors, proxy.missed_lookup)
     # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
-    required = _required_files(dict.fromkeys([*proxy.served, *missing, *listed_files(project.sums)]))
-    states, holders, denied = _locate_files(data, required, files)
+    located = _locate_files(data, _required_files([*proxy.served, *missing, *listed_files(project.sums)]), files)
+    states = located.states
     gone = set(map(str, missing)).intersection(states["here"])  # The index may list a file that was deleted by hand.
     states["here"] = [name for name in states["here"] if name not in gone]
     states["nowhere"] += sorted(gone)
     # A go.sum also lists files that a build does not need, so it does not matter if those are refused.
     needed = {*map(str, (*proxy.served, *missing)), *(f"{module}.zip" for module in project.selected)}
-    denied = [item for item in denied if not needed.isdisjoint(_refused_files(item))]
-    return _with_denied(BuildVerdict(False, required, states, holders), denied)
+    denied = tuple(item for item in located.denied if not needed.isdisjoint(_refused_files(item)))
+    return _with_denied(replace(located, builds=False, denied=denied))
 
 
-def _with_denied(verdict: BuildVerdict, denied: list[DeniedVersion]) -> BuildVerdict:
-    """Return `verdict`, changed to a failure if there are `denied` versions. Their files count as `nowhere`."""
-    if not denied:
-        return verdict
-    refused = {name for item in denied for name in _refused_files(item)}
+def _with_denied(verdict: BuildVerdict) -> BuildVerdict:
+    """Return `verdict`, changed to a failure if it has `denied` versions. Their files count as `nowhere`."""
+    refused = {name for item in verdict.denied for name in _refused_files(item)}
     states = {state: [name for name in listed if name not in refused] for state, listed in verdict.states.items()}
     states["nowhere"] += (name for name in map(str, verdict.required.all) if name in refused)
-    return replace(verdict, builds=False, states=states, denied=tuple(denied))
+    return replace(verdict, builds=verdict.builds and not refused, states=states)
 
 
 def _state(item: DeniedVersion) -> MarkState:
@@ -183,16 +188,9 @@ def _refused_files(item: DeniedVersion) -> list[str]:
     return [_file_name([item["module"], item["version"], kind]) for kind in _state(item).kinds]
 
 
-def _ready_verdict(loaded: LoadResult, served: Iterable[FileKey]) -> BuildVerdict:
-    required = _required_files(
-        dict.fromkeys([*served, *(FileKey(module, FileKind.ZIP) for module in loaded.modules)])
-    )
-    return BuildVerdict(True, required, {"here": [str(key) for key in required.all], "peer": [], "nowhere": []})
-
-
 def _required_files(keys: Iterable[FileKey]) -> RequiredFiles:
-    """Return `keys` as RequiredFiles, without the `.info` files, which a build does not need."""
-    wanted = [key for key in keys if key.kind is not FileKind.INFO]
+    """Return `keys` as RequiredFiles, without duplicates and the `.info` files, which a build does not need."""
+    wanted = [key for key in dict.fromkeys(keys) if key.kind is not FileKind.INFO]
     toolchain = next((key for key in wanted if key.module.path == TOOLCHAIN_PATH), None)
     files = tuple(key for key in wanted if key.module.path != TOOLCHAIN_PATH)
     return RequiredFiles(files, None if toolchain is None else toolchain_name(toolchain.module), toolchain)
@@ -200,24 +198,17 @@ def _required_files(keys: Iterable[FileKey]) -> RequiredFiles:
 
 def _check_with_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
     """Decide without the `go` command, by requiring every file in go.sum to be cached."""
-    required = find_required_files(files, os.environ)
-    states, holders, denied = _locate_files(data, required, files)
+    located = _locate_files(data, find_required_files(files, os.environ), files)
     why = "the project has no Go packages" if find_go(os.environ) else "the `go` command was not found"
-    builds = not states["peer"] and not states["nowhere"]
-    return _with_denied(BuildVerdict(builds, required, states, holders, fallback_reason=why), denied)
+    return _with_denied(replace(located, fallback_reason=why))
 
 
-def _locate_files(
-    data: Path, required: RequiredFiles, files: GoFiles
-) -> tuple[dict[str, list[str]], dict[str, list[str]] | None, list[DeniedVersion]]:
-    """Return the required files by state (`here`, `peer`, `nowhere`) in go.sum order, and the peers that have each.
-
-    The second result is None if no node is running. The third lists the denied versions.
-    """
+def _locate_files(data: Path, required: RequiredFiles, files: GoFiles) -> BuildVerdict:
+    """Return the node's verdict on a build that needs all `required` files, which `states` lists in go.sum order."""
     sums, deadline = files.read().sums, time.monotonic() + LIMITS.busy_timeout
     while (node := find_node(data)) is None:
         try:
-            return _locate_on_disk(data, required.all, sums)
+            return _locate_on_disk(data, required, sums)
         except StoreInUse:  # Another command has opened the store, or a node is starting or stopping.
             if time.monotonic() > deadline:
                 raise
@@ -238,7 +229,8 @@ def _locate_files(
             denied += response.get("denied", [])  # An older node has no rules.
     finally:
         session.end()
-    return states, holders, list({(item["module"], item["version"]): item for item in denied}.values())
+    distinct = tuple({(item["module"], item["version"]): item for item in denied}.values())
+    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, holders, denied=distinct)
 
 
 def _file_name(item: Any) -> str:
@@ -246,22 +238,21 @@ def _file_name(item: Any) -> str:
     return f"{path}@{version}.{kind}"
 
 
-def _locate_on_disk(
-    data: Path, keys: Sequence[FileKey], sums: GoSum
-) -> tuple[dict[str, list[str]], None, list[DeniedVersion]]:
+def _locate_on_disk(data: Path, required: RequiredFiles, sums: GoSum) -> BuildVerdict:
     """Return what a node would answer to `_locate_files`, without its peers."""
     from p2pmods.cli.client.stopped_node import local_files_in
     from p2pmods.control.get_and_check import describe_refusals, refusals
     from p2pmods.store.store import Store
 
-    config = load_settings({"data": str(data)}, show_notices=False)
+    config, keys = load_settings({"data": str(data)}, show_notices=False), required.all
     with scratch_directory("store") as scratch:  # If no node has run yet, an empty store stands in for its own.
         directory = data if Layout(data).modules.is_dir() else scratch / "data"
         with closing(Store.open(directory, limits=StoreLimits())) as store:
             local_files = local_files_in(store, config)
             held, refused = local_files.filter_held(keys, sums.h1), refusals(local_files, keys)
     here, nowhere = [str(key) for key in keys if key in held], [str(key) for key in keys if key not in held]
-    return {"here": here, "peer": [], "nowhere": nowhere}, None, describe_refusals(refused)
+    states = {"here": here, "peer": [], "nowhere": nowhere}
+    return BuildVerdict(not nowhere, required, states, denied=tuple(describe_refusals(refused)))
 
 
 def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[str, str]) -> list[str]:

@@ -35,9 +35,12 @@ _ZIPS: Final = (
     """ AND instr(evidence, '"published"') = 0"""
 )
 _PUBLISHED: Final = "SELECT DISTINCT path FROM files WHERE source_kind = 'published' AND place = 0"
+# The imported versions. A zip that was already cached keeps its first source, so its row does not show the import.
+_CREATE_IMPORTS: Final = "CREATE TABLE IF NOT EXISTS imports (path TEXT, version TEXT, PRIMARY KEY (path, version))"
+_IMPORTS: Final = " UNION SELECT version FROM imports NATURAL JOIN files WHERE path = ?1 AND kind = 'zip'"
 _IMPORTED: Final = (
-    "SELECT version FROM files WHERE path = ? AND kind = 'zip' AND place = 0 AND sha256 != ''"
-    """ AND (instr(evidence, '"published"') OR source_kind = 'import' AND (source_id != ? OR NOT proven))"""
+    "SELECT version FROM files WHERE path = ?1 AND kind = 'zip' AND place = 0 AND sha256 != ''"
+    """ AND (instr(evidence, '"published"') OR source_kind = 'import' AND (source_id != ?2 OR NOT proven))"""
 )
 # Totals for the files that only the module cache has. A rejected file there has a fingerprint but no hash.
 _IN_MODULE_CACHE: Final = (
@@ -257,7 +260,23 @@ class FileRows:
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """See `Store.imported_versions`."""
-        return self._database.read_as(lambda row: str(row[0]), _IMPORTED, (path, bucket_url))
+        has_imports = bool(self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'imports'"))
+        return self._database.read_as(lambda row: str(row[0]), _IMPORTED + _IMPORTS * has_imports, (path, bucket_url))
+
+    def record_imports(self, modules: Iterable[ModuleVersion]) -> None:
+        """Make `imported_versions` include `modules`, wherever their zips came from."""
+        values = [(module.path, module.version) for module in modules]
+
+        def write(connection: sqlite3.Connection) -> None:
+            connection.execute(_CREATE_IMPORTS)
+            connection.executemany("INSERT OR IGNORE INTO imports VALUES (?, ?)", values)
+
+        if values:
+            self._database.write(write)
+
+    def signed(self, path: str) -> list[StoredFile]:
+        """Return the stored files of the module `path` that have signatures among their evidence."""
+        return self.select("""path = ? AND place = 0 AND instr(evidence, '"signed"')""", (path,))
 
     def module_cache_usage(self) -> Usage:
         """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""

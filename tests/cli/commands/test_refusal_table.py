@@ -20,6 +20,9 @@ from p2pmods.policy.marks import MarkState
 from p2pmods.protocol.transfer.messages import MOD, GetMetadata
 from p2pmods.system import file_watch
 from p2pmods.testing import upstream_faults as faults
+from tests.bucket.test_private_modules import SECRET, upload
+from tests.bucket.test_private_modules import node as bucket_node
+from tests.bucket.test_uploads import download
 from tests.cli.runner import CommandResult, p2pmods_in_process
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.world import Client, World, open_cluster, wait_met
@@ -294,3 +297,47 @@ async def test_metadata_that_was_fetched_for_a_peer_is_refused(world: World) -> 
         assert [module for module in modules if files.cached_metadata(requests[module])] == expected
         assert [module for module in modules if await files.fetch_metadata(requests[module])] == expected
         assert set(await http_errors(world, ann, modules, "mod")) == set(modules) - set(expected)
+
+
+async def test_verify_and_the_dashboard_see_pinned_files(world: World) -> None:
+    async def verify(**body: object) -> tuple[int, list[str]]:
+        report = await node.control("POST", "verify", body)
+        return report["checked"], [f"{file['module']}.{file['file']}" for file in report["bad"]]
+
+    async def missing() -> list[str]:
+        return list((await node.control("GET", "projects"))["projects"][0]["names"])
+
+    machine, [module] = Machine(world), rows("pinned", kinds=["allowed"])
+    async with AsyncExitStack() as stack:
+        node = await machine.start(stack)
+        session = {"go_sum": go_sum(world, module), "project": str(world.directory), "selected": [str(module)]}
+        await node.control("POST", "sessions", session)
+        assert (await verify(modules=[str(module)]), await missing()) == ((2, []), [])
+        [file] = (file for file in node.node.store.pinned.files_for(module) if file.key.kind is FileKind.ZIP)
+        file.path.chmod(0o600)
+        file.path.write_bytes(world.zips[rows("pinned")[1]])
+        assert (await verify(all=True))[1] == await missing() == [str(file.key)]
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("go_command")
+async def test_a_file_whose_signer_is_no_longer_trusted_does_not_count_as_cached(world: World) -> None:
+    async def missing(signer: str, **env: str) -> set[str]:
+        done = await machine.run("check", machine.project([SECRET]), "--json", P2PMODS_SIGNERS=signer, **env)
+        nowhere = json.loads(done.out)["nowhere"]
+        assert done.status == bool(nowhere)
+        return set(nowhere)
+
+    world.publish(SECRET, recorded=False)
+    machine, lost, files = Machine(world), await upload(world), {f"{SECRET}.mod", f"{SECRET}.zip"}
+    world.upstream.remove(SECRET)
+    async with bucket_node(world, "node", signers=[lost]) as laptop:
+        await download(laptop, SECRET)
+        other = laptop.node_id
+    assert await missing(lost) == set()
+    assert await missing(other) == await missing(other, PATH="") == files
+    async with world.node(private="corp.example", no_proxy="", signers=[other]) as laptop:
+        assert await missing(other) == files
+        assert not laptop.node.fetcher.local_files.is_held(FileKey(SECRET, FileKind.ZIP))
+        assert (await laptop.get("/cached-only/corp.example/secret/@v/list")).status_code != 200
+        assert laptop.node.store.imported_versions(SECRET.path, "") == []
