@@ -6,17 +6,19 @@ text, such as an upstream's response or a name in a zip, must go through `printa
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.problems import Problem
+from p2pmods.problems import HINT, Problem
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _MAX_URL_LENGTH: Final = 4096
+_MAX_HINTS: Final = 8  # that are printed for one message
 
-# The reasons that a node reports when its user has turned off peer sharing. `doctor` compares against them.
+# The reasons that a node reports when its user has turned off peer sharing.
 MESH_OFF: Final = "`--no-mesh` or `mesh = false` is set"
 NO_SWARM: Final = "this node has left the public swarm and is in no team"
 SUMDB_OFF: Final = "the checksum database is off, so modules from peers cannot be verified"
@@ -33,6 +35,18 @@ def printable(text: str | bytes, limit: int = 200) -> str:
     escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in truncated)
     out = truncated if truncated.isprintable() else "".join(escaped)
     return out if len(out) <= limit else out[: limit - 1] + "…"
+
+
+def printable_problem(message: Problem | str | None, limit: int = 500) -> Problem:
+    """Return `message` as a problem whose text and hints have each gone through `printable`."""
+    problem = message if isinstance(message, Problem) else Problem.parse(message)
+    hints = (printable(hint, limit) for hint in problem.hints[:_MAX_HINTS])
+    return Problem(printable(problem.text, limit), "\n".join(hints), problem.code)
+
+
+def last_problem(output: str) -> Problem:
+    """Return the last message that a process has printed, with its hints, safe to print."""
+    return printable_problem(re.split(f"(?!{HINT})\n", "\n".join(output.strip().splitlines()))[-1])
 
 
 def describe_error(error: BaseException) -> str:

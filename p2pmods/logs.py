@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO, cast
 import structlog
 
 from p2pmods.errors import printable
+from p2pmods.problems import Problem
 
 if TYPE_CHECKING:
     from collections.abc import MutableMapping
@@ -84,5 +85,5 @@ def escape_values(_logger: object, _name: str, event: MutableMapping[str, Any]) 
         else:
             text = value if isinstance(value, str) else str(value)
             # Keep each log entry on one line.
-            event[key] = printable(text.replace("\nhint: ", "; hint: "), MAX_VALUE_LENGTH)
+            event[key] = printable("; ".join(Problem.parse(text).lines), MAX_VALUE_LENGTH)
     return event

@@ -9,6 +9,8 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 HINT: Final = "\nhint: "  # Separates a message from its advice in output, logs and responses.
+# The body of a 404 from the control API. Commands of every version recognize a node by it, so it must not change.
+NO_SUCH_SESSION: Final = "no such session"
 
 
 class Code(StrEnum):
@@ -20,6 +22,8 @@ class Code(StrEnum):
     LAN_BLOCKED = "lan-blocked"  # macOS seems to deny access to the local network.
     CERTIFICATE_UNTRUSTED = "certificate-untrusted"
     CERTIFICATE_DATES = "certificate-dates"  # A certificate has expired or is not valid yet.
+    PEER_TOO_OLD = "peer-too-old"  # A peer's version of p2pmods does not know the request.
+    SECRET_DIVERGED = "secret-diverged"  # noqa: S105 (A teammate has rotated to a different secret.)
 
 
 class Problem(NamedTuple):
@@ -36,6 +40,11 @@ class Problem(NamedTuple):
     def hints(self) -> list[str]:
         """Each piece of advice."""
         return [line for line in self.hint.split("\n") if line]
+
+    @property
+    def lines(self) -> list[str]:
+        """The text and each `hint:` line, for printing."""
+        return [self.text, *(f"hint: {hint}" for hint in self.hints)]
 
     @classmethod
     def parse(cls, message: str | None, code: str = "") -> Problem:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.errors import NotFound, UserError, problem_of
+from p2pmods.errors import NotFound, UserError, last_problem, printable_problem, problem_of
 from p2pmods.problems import Problem
 
 LINES = st.text(st.characters(exclude_characters="\n"), min_size=1)
@@ -23,3 +23,14 @@ def test_an_error_keeps_its_hint_and_code() -> None:
     assert problem_of(error) == Problem("cannot start", "try again", "busy")
     assert str(error) == "cannot start\nhint: try again"
     assert problem_of(NotFound("proxy", "gone", advice="check the path")) == Problem("proxy: gone", "check the path")
+
+
+def test_a_message_from_outside_is_escaped_and_limited() -> None:
+    problem = printable_problem("a\x1b\nb" + "\nhint: c\x1b" * 1000)
+    assert problem.lines == ["a\\x1b\\nb", *["hint: c\\x1b"] * 8]
+
+
+def test_the_last_message_of_a_process_keeps_all_its_hints() -> None:
+    output = "warning: a\r\nhint: b\r\np2pmods: c\r\nhint: d\r\nhint: e\r\n"
+    assert last_problem(output) == Problem("p2pmods: c", "d\ne")
+    assert last_problem("") == Problem("")

@@ -11,7 +11,9 @@ import trio
 
 from p2pmods.fetch.probe_failure_filter import find_probes
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.ingest.fetch_result import NotInModuleCache
 from p2pmods.trust.evidence import SourceKind
+from p2pmods.upstream.errors import UpstreamRefused
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
         SourceCounts,
     )
 
+_DENIED_ADVICE: Final = "check the module path and version, and that the upstream allows you to download it"
 MAX_MISSING: Final = 200  # failures, and versions withheld by the cooldown, that are kept for one command
 MAX_NAMES_IN_SUMMARY: Final = 3  # pending or failed requests that a one-line summary lists
 MAX_LISTINGS: Final = 20_000  # names of version lists and queries that are kept for one command
@@ -123,6 +126,8 @@ class SessionStats:
 
     def record_failure(self, failure: FetchFailed) -> bool:
         """Record a failure for the report. Return False if the outermost statistics have no room for it."""
+        tried = [error for error in failure.reasons if not isinstance(error, NotInModuleCache)]
+        is_denied = any(isinstance(error, UpstreamRefused) for error in tried)
         for stats in self._invalidate():
             stats.requests += 1
             if is_recorded := len(stats._missing) < MAX_MISSING:
@@ -130,8 +135,8 @@ class SessionStats:
                     "name": failure.name,
                     "verdict": failure.verdict.value,
                     "reason": failure.summary or failure.verdict.value,
-                    "tried": [[error.source, error.reason] for error in failure.reasons],
-                    "advice": failure.advice,
+                    "tried": [[error.source, error.reason] for error in tried],
+                    "advice": failure.advice or (_DENIED_ADVICE if is_denied else ""),
                 }
         return is_recorded
 

@@ -17,7 +17,7 @@ from p2pmods.errors import (
 )
 from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.httpd.message import Response, text
-from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FetchFailed, failure_verdict
+from p2pmods.ingest.fetch_result import CachedOnlyMiss, FetchFailed, failure_verdict
 from p2pmods.protocol.wire.sumdb_messages import AskTile, TileBytes
 from p2pmods.sumdb.tiles import parse_tile_path
 
@@ -117,7 +117,7 @@ def _require_cached(sumdb: SumdbClient, endpoint: str) -> None:
     elif kind == "tile":
         is_cached = is_cached and _is_tile_cached(sumdb, rest)
     if not is_cached:
-        raise Unavailable(sumdb.name, CACHED_ONLY_MISS)
+        raise CachedOnlyMiss(sumdb.name)
 
 
 def _is_tile_cached(sumdb: SumdbClient, path: str) -> bool:

@@ -78,6 +78,10 @@ class TooLarge(Unavailable):
     """An object is larger than any valid file of its kind."""
 
 
+class InvalidKey(Unavailable):
+    """`obstore` has ended a listing at a key such as `a//b` or `a/../b`, which it cannot skip."""
+
+
 class _Untrusted(Unavailable):
     """`obstore` has rejected the server's certificate."""
 
@@ -321,4 +325,4 @@ def _translate(error: BaseException) -> SourceError:
     reason = printable(cause[:1].lower() + cause[1:])
     if "TokenRequest" in text or "/latest/api/token" in summary:
         return Unavailable(BUCKET, f"cannot get credentials: {reason}", advice="set the cloud's credential variables")
-    return Unavailable(BUCKET, reason)
+    return (InvalidKey if "invalid path" in summary.lower() else Unavailable)(BUCKET, reason)

@@ -12,13 +12,13 @@ from p2pmods.cli.go.goprivate import strict_mode_obstacle
 from p2pmods.cli.go.goproxy import Mode, mode_for_teams, plan_setup, require_effect
 from p2pmods.cli.service.lifecycle import plan_service
 from p2pmods.cli.team_plan import OutdatedInvite, team_to_create, team_to_join
-from p2pmods.cli.terminal.output import HINT
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import NO_PATTERNS
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.problems import HINT
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:

@@ -15,6 +15,7 @@ from p2pmods.cli.signals import interrupted_status, treat_sigterm_as_ctrl_c
 from p2pmods.cli.terminal.output import FailureLine, render
 from p2pmods.cli.terminal.streams import discard_stdout, flush_or_discard_stdout, is_broken_pipe, prepare_streams
 from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, leaf_exceptions, printable
+from p2pmods.problems import Problem
 from p2pmods.system.onefile import lock_unpacked_directory, reset_child_environment
 
 # The variable that a shell sets to request completions, as click names it.
@@ -121,9 +122,9 @@ def _report_os_error(error: BaseException, leaf: OSError) -> int:
 
 
 def _print_error(text: str, status: int) -> int:
-    problem, *hints = text.split("\nhint: ")
+    problem, *hints = (" ".join(line.split()) for line in Problem.parse(text).lines)
     with contextlib.suppress(OSError):  # stderr may be unwritable.
-        print(render(FailureLine(f"p2pmods: {' '.join(problem.split())}"), sys.stderr), file=sys.stderr)
+        print(render(FailureLine(f"p2pmods: {problem}"), sys.stderr), file=sys.stderr)
         for advice in hints:
-            print(render(f"hint: {' '.join(advice.split())}", sys.stderr), file=sys.stderr)
+            print(render(advice, sys.stderr), file=sys.stderr)
     return status

@@ -10,8 +10,9 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
-from p2pmods.cli.terminal.output import HINT, split_hint, warn
-from p2pmods.errors import P2pmodsError, describe_error
+from p2pmods.cli.terminal.output import warn
+from p2pmods.errors import P2pmodsError, describe_error, printable_problem
+from p2pmods.problems import HINT
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading, write_atomic
 
@@ -70,7 +71,9 @@ class Rollback:
                 try:
                     action()
                 except (P2pmodsError, OSError) as error:
-                    cause = describe_error(error) if isinstance(error, OSError) else split_hint(str(error))[0]
+                    cause = (
+                        describe_error(error) if isinstance(error, OSError) else printable_problem(str(error)).text
+                    )
                     failures.append(f"failed to {description}: {cause}")
         return failures
 

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.settings_and_store import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
-from p2pmods.cli.terminal.output import HINT, plural, split_hint
+from p2pmods.cli.terminal.output import plural
 from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, is_successor, new_secret, parse_invite
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import collect, parse_raw_value
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import parse_team_patterns, subtract_patterns, team_patterns_from_goprivate
 from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, printable, printable_problem
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
 
@@ -69,8 +69,7 @@ def team_to_create(
         try:
             swarm = swarm.with_patterns(parse_team_patterns(private), is_shared=True)
         except ValueError as error:
-            problem = HINT.join(filter(None, split_hint(str(error))))
-            raise UsageError(f"invalid value for --private: {problem}") from error
+            raise UsageError(f"invalid value for --private: {printable_problem(str(error))}") from error
         reject_public_patterns(directory, swarm.patterns, os.environ)
     if swarm != existing.get(name):
         others = [team for team in existing.values() if team.name != name]

@@ -27,6 +27,7 @@ from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values import PUBLIC_SWARM, Address, SwarmSetting, parse_peers, parse_swarm, parse_text
 from p2pmods.errors import UserError
+from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
@@ -204,7 +205,7 @@ def _decode_invite(name: str, code: str) -> PrivateSwarm:
         raise UserError(INVALID_INVITE_MESSAGE) from error
     for pattern in str(swarm.patterns).split(","):
         if (problem := overbroad_pattern_error(pattern)) is not None:
-            cause = problem.partition("\nhint: ")[0]  # That hint is for the person who chose the pattern.
+            cause = Problem.parse(problem).text  # Its hint is for the person who chose the pattern.
             raise UserError(
                 f"cannot join the team: its private pattern {cause}\n"
                 "hint: ask a teammate for an invite with narrower patterns"

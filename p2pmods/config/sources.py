@@ -23,7 +23,7 @@ import platformdirs
 from p2pmods.config.broken_files import tolerate
 from p2pmods.config.secret_files import permissions_warning
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.policy.rules import parse_rules
 from p2pmods.suggested_commands import quoted
 from p2pmods.system.files import open_for_reading
@@ -302,7 +302,7 @@ def parse_raw_value(setting: Setting, given: RawValue) -> object:
             if setting.secret or setting.parse is parse_rules or setting.key == "save_env"
             else f" {printable(text)!r}"
         )
-        reason, _, advice = str(error).partition("\nhint: ")
+        reason, advice, _ = problem_of(error)
         raise InvalidSetting(
             setting.key,
             f"invalid value{shown} for {setting.key} ({given.origin}): {printable(reason)}\n"

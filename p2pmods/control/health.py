@@ -19,7 +19,7 @@ from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.control.verdict import is_available, teams
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.problems import Code, Problem
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
@@ -73,10 +73,8 @@ class Finding:
 
 def failed(name: str, problem: Problem | str, hint: str = "", severity: Severity = Severity.FAILED) -> Finding:
     """Return a failed check that is safe to print. `hint` applies unless the problem has its own."""
-    text, own_hint, code = problem if isinstance(problem, Problem) else Problem.parse(problem)
-    return Finding(
-        name, printable(text, 500), severity, printable(own_hint.replace("\n", "; ") or hint, 500), code=code
-    )
+    text, own_hint, code = printable_problem(problem)
+    return Finding(name, text, severity, own_hint.replace("\n", "; ") or printable(hint, 500), code=code)
 
 
 def notice(name: str, problem: Problem | str, hint: str = "") -> Finding:

@@ -29,6 +29,7 @@ from p2pmods.errors import (
     StoreError,
     SumdbError,
     ZipRefused,
+    problem_of,
 )
 from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
@@ -331,4 +332,4 @@ class Importer:
 
 def _reason(error: Exception) -> str:
     """Return the cause of an error, without its source or a hint that is meant for another command."""
-    return error.reason if isinstance(error, SourceError) else str(error).partition("\nhint: ")[0]
+    return error.reason if isinstance(error, SourceError) else problem_of(error).text

@@ -51,7 +51,7 @@ class MeshCommands:
         mesh = self._first()
         if mesh is None:
             problem = self.problem or Problem("")
-            return {"state": "off", "problem": str(problem) or None, "code": problem.code}
+            return {"state": "off", "problem": str(problem) or None, "cause": problem.text, "code": problem.code}
         return {**mesh_report(mesh), "seed": self._seed()}
 
     def peers(self) -> PeersReport:

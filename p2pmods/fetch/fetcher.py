@@ -43,13 +43,12 @@ from p2pmods.errors import (
     SourceError,
     StoreChanged,
     StoreError,
-    Unavailable,
 )
 from p2pmods.fetch.peers.by_hash import download_by_hash
 from p2pmods.fetch.sources import Search, Sources, synthesized_info
 from p2pmods.fetch.withdrawals import refused_failure
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
@@ -287,7 +286,7 @@ class Fetcher:
             except SourceError as error:
                 tried = [error.with_traceback(None)]  # A cycle through this frame would keep the result's file open.
         if cached_only:
-            tried.append(Unavailable("cache", CACHED_ONLY_MISS))
+            tried.append(CachedOnlyMiss())
         else:
             try:
                 return await self._fetch_remote(key, search)

@@ -32,7 +32,7 @@ from p2pmods.fetch.peers.claim_chain import ClaimChain
 from p2pmods.fetch.peers.client import none_on_internal_error
 from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.fetch_result import FetchResult
+from p2pmods.ingest.fetch_result import FetchResult, NotInModuleCache
 from p2pmods.ingest.spool import Spool
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.errors import PolicyRefusal, Unresponsive
@@ -152,7 +152,7 @@ class Search:
             return None
         with error_boundary("a read from Go's module cache", expected=P2pmodsError, file=str(key)):
             if (path := sources.module_cache.find(key)) is None:
-                raise NotFound(MODULE_CACHE, "not cached")
+                raise NotInModuleCache(MODULE_CACHE, "not cached")
             source = Source(SourceKind.MODULE_CACHE, str(sources.module_cache.directory), time.time())
             try:
                 return await sources.ingester.ingest_from_module_cache(key, path, source)

@@ -41,7 +41,7 @@ from p2pmods.gomod.version_list import format_list, parse_list, sort_versions
 from p2pmods.gomod.version_list import latest as latest_of
 from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
 from p2pmods.gomod.zipdirectory import read_directory
-from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
@@ -186,8 +186,7 @@ class VersionLists:
         self, path: str, query_key: str, request: Callable[[], Awaitable[tuple[bytes, Source]]], *, cached_only: bool
     ) -> VersionResponse:
         if cached_only:
-            tried: list[SourceError] = [Unavailable("cache", CACHED_ONLY_MISS)]
-            return await self._from_cache(path, query_key, tried, peer_versions=None)
+            return await self._from_cache(path, query_key, [CachedOnlyMiss()], peer_versions=None)
         return await self._singleflight.get(
             path, (path, query_key), partial(self._request_upstream, path, query_key, request)
         )

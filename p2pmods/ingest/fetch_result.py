@@ -21,7 +21,6 @@ MAX_ERROR_LINES: Final = 8  # Lines of a text/plain error that the `go` command 
 MAX_ERROR_BYTES: Final = 640  # Approximate number of bytes of such an error that the `go` command prints.
 MAX_NAME_BYTES: Final = 240  # Bytes of an error text for the file name, and separately for the summary.
 MIN_REASON_BYTES: Final = 40  # Minimum bytes of an error text for each source's reason.
-CACHED_ONLY_MISS: Final = "not cached, and the request is for cached files only"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +46,17 @@ class FetchResult:
     provider: str = ""
     # Set if the zip came by delta download. It applies to this request only if `source` is the upstream.
     delta: Delta | None = None
+
+
+class NotInModuleCache(NotFound):
+    """Go's module cache does not have the file, which is the normal case."""
+
+
+class CachedOnlyMiss(Unavailable):
+    """The request allows only cached files, and `source` does not have this one."""
+
+    def __init__(self, source: str = "cache") -> None:
+        super().__init__(source, "not cached, and the request is for cached files only")
 
 
 class FailureVerdict(StrEnum):
@@ -105,9 +115,7 @@ class FetchFailed(P2pmodsError):
         return "\n".join(lines) + "\n"
 
     def _default_advice(self) -> str:
-        if self.verdict is not FailureVerdict.UNAVAILABLE or any(
-            error.reason == CACHED_ONLY_MISS for error in self.tried
-        ):
+        if self.verdict is not FailureVerdict.UNAVAILABLE or any(isinstance(e, CachedOnlyMiss) for e in self.tried):
             return ""
         return f"try again, or run `{command_hint('doctor')}` to diagnose the problem"
 

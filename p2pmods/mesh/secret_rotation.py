@@ -9,6 +9,7 @@ import trio
 
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.problems import Code, Problem
 from p2pmods.protocol.membership.messages import (
     MAX_ADDRESSES,
     CatchUp,
@@ -19,8 +20,8 @@ from p2pmods.protocol.membership.messages import (
     RosterEntry,
     Rotate,
 )
+from p2pmods.protocol.wire import events
 from p2pmods.protocol.wire.codec import evolve
-from p2pmods.protocol.wire.events import Code
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -33,7 +34,8 @@ if TYPE_CHECKING:
 RESPONSE_TIMEOUT: Final = 10.0  # seconds; a member opens its sockets for the new secret before it responds
 DIAL_TIMEOUT: Final = 5.0  # seconds
 ROSTER_TIMEOUT: Final = 3.0  # seconds
-OUTDATED_REASON: Final = "its version of p2pmods is too old"
+# Part of the protocol: this refusal shares its code with others, so only the text tells it apart.
+DIVERGED_REASON: Final = "it has a different new secret"
 
 
 async def collect_rosters(mesh: Mesh, nodes: Iterable[str]) -> dict[str, tuple[RosterEntry, ...]]:
@@ -59,19 +61,24 @@ async def collect_rosters(mesh: Mesh, nodes: Iterable[str]) -> dict[str, tuple[R
 
 async def distribute_secret(
     old: Mesh, new: Mesh, nodes: Iterable[str], message: Rotate | NewSecret, nursery: Tasks
-) -> dict[str, str | None]:
+) -> dict[str, Problem | None]:
     """Send `message` with this node's addresses to all of `nodes` concurrently, as `send_secret` does.
 
     Return a map from each node to the reason why it did not accept the secret, or to None if it did.
     """
     message = evolve(message, addresses=own_addresses(new))
-    failures: dict[str, str | None] = {}
+    failures: dict[str, Problem | None] = {}
 
     async def send(node: str) -> None:
-        failures[node] = await send_secret(old.links, new, node, message, nursery)
+        failures[node] = problem = await send_secret(old.links, new, node, message, nursery)
         # An older node passes the secret on to all of its leaves except one, so it must not get a secret that
         # several nodes are to be denied.
-        if failures[node] == OUTDATED_REASON and isinstance(message, Rotate) and len(message.revoked) <= 1:
+        if (
+            problem
+            and problem.code == Code.PEER_TOO_OLD
+            and isinstance(message, Rotate)
+            and len(message.revoked) <= 1
+        ):
             fallback = NewSecret(message.secret, next(iter(message.revoked), None), message.addresses)
             failures[node] = await send_secret(old.links, new, node, fallback, nursery)
 
@@ -83,7 +90,7 @@ async def distribute_secret(
 
 async def send_secret(
     links: Links, new: Mesh, node: str, message: Rotate | NewSecret | CatchUp, nursery: Tasks
-) -> str | None:
+) -> Problem | None:
     """Send `message` to `node` over `links`. Return the reason why it did not accept the secret, or None if it did.
 
     A node that accepts is then dialed in the mesh `new`, by a task in `nursery`.
@@ -92,11 +99,13 @@ async def send_secret(
         response = await links.request(node, message, deadline=trio.current_time() + RESPONSE_TIMEOUT)
         await response.discard()
     except PeerRefused as error:
-        return OUTDATED_REASON if error.code == Code.UNKNOWN else error.text
+        if error.code == events.Code.UNKNOWN:
+            return Problem("its version of p2pmods is too old", code=Code.PEER_TOO_OLD)
+        return Problem(error.text, code=Code.SECRET_DIVERGED if error.text == DIVERGED_REASON else "")
     except PeerError as error:
-        return error.reason
+        return Problem(error.reason)
     if not isinstance(response.message, NewSecretAck):
-        return "unexpected response"
+        return Problem("unexpected response")
     nursery.start_soon(connect_member, new, node, response.message.addresses)
     return None
 

@@ -12,6 +12,7 @@ from p2pmods.api.share import Share
 from p2pmods.buildcache.service import BuildCache
 from p2pmods.fetch.peers.client import RelayFetcher
 from p2pmods.node.swarm_runner import MeshParts
+from p2pmods.problems import Problem
 from p2pmods.sharing.manifest_signer import ManifestSigner
 from p2pmods.sharing.replicator import Replicator
 from p2pmods.sharing.shared_files import SharedFiles, public_files
@@ -98,7 +99,7 @@ def _bucket_report(config: Config, reader: BucketReader | None, writer: BucketWr
     return {
         "url": config.bucket,
         "private": config.bucket_private,
-        "problem": None if error is None else error.reason + f"\nhint: {error.advice}" * bool(error.advice),
+        "problem": None if error is None else str(Problem(error.reason, error.advice)),
         "uploads": None if writer is None else writer.report(),
     }
 

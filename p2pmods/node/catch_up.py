@@ -22,7 +22,8 @@ import trio
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError
 from p2pmods.mesh.discovery.mdns import Mdns
-from p2pmods.mesh.secret_rotation import DIAL_TIMEOUT, OUTDATED_REASON, own_addresses, send_secret
+from p2pmods.mesh.secret_rotation import DIAL_TIMEOUT, DIVERGED_REASON, own_addresses, send_secret
+from p2pmods.problems import Code
 from p2pmods.protocol.membership.messages import CatchUp, NewSecretAck
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
@@ -39,9 +40,9 @@ if TYPE_CHECKING:
 
 DIAL_INTERVAL: Final = 10.0  # seconds between rounds of dialing the members that are behind
 MAX_DIALS_PER_ROUND: Final = 8  # members
-DIVERGED_REASON: Final = "it has a different new secret"
 
 log = structlog.get_logger()
+_NEEDS_INVITE: Final = (Code.PEER_TOO_OLD, Code.SECRET_DIVERGED)  # Offering the secret again will not help.
 
 
 class CatchUpServer:
@@ -131,13 +132,13 @@ class CatchUpServer:
                 problem = await send_secret(self._links, self._mesh, node, message, self._tasks)
                 if problem is None and secrets[-1] == self._roster.swarm.secret:
                     self._roster.seen(node, "", (), now=time.time())
-                elif problem in (OUTDATED_REASON, DIVERGED_REASON) and node not in self._warned:
+                elif problem and problem.code in _NEEDS_INVITE and node not in self._warned:
                     self._warned.add(node)
                     log.warning(
                         "failed to send the team's new secret to a teammate; it needs a new invite",
                         swarm=self._former.name,
                         peer=node,
-                        reason=problem,
+                        reason=problem.text,
                     )
         finally:
             self._offering.discard(node)

@@ -30,16 +30,16 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
 from p2pmods.config.values import SwarmSetting
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError, printable, problem_of
 from p2pmods.mesh.roster import Roster, read_roster, roster_path, write_roster
 from p2pmods.mesh.secret_rotation import (
-    OUTDATED_REASON,
     collect_rosters,
     connect_member,
     distribute_secret,
     own_addresses,
 )
 from p2pmods.node.catch_up import CatchUpServer
+from p2pmods.problems import Code, Problem
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import (
     CatchUp,
@@ -252,16 +252,16 @@ class Rotation:
             message = Rotate(new_secret(old.secret), entries, revoked, not is_online_only, ())
             allowed = online.union(entry.node_id for entry in entries)
             new = await self._switch(old, [message.secret], allowed, () if is_online_only else entries)
-        told: dict[str, str | None] = {}
+        told: dict[str, Problem | None] = {}
         try:
             if (new_mesh := self._teams.find_mesh(new.setting)) is not None:
                 told = await distribute_secret(mesh, new_mesh, online, message, self._nursery)
         finally:
             self._nursery.start_soon(self._retire, old, new)
-        settled = [node for node, problem in told.items() if problem in (None, OUTDATED_REASON)]
+        settled = [node for node, problem in told.items() if not problem or problem.code == Code.PEER_TOO_OLD]
         return {
             "out": next(iter(revoked), None),
-            "told": told,
+            "told": {node: problem.text if problem else None for node, problem in told.items()},
             "revoked": list(revoked),
             "offline": [] if is_online_only else _offline(roster, settled),
         }
@@ -299,7 +299,7 @@ class Rotation:
                     new_mesh = await self._adopt(mesh, call.peer, call.message)
         except UserError as error:
             # The hint is useless on the sender's machine.
-            await call.refuse(FIRST_MESSAGE_CODE, str(error).partition("\nhint: ")[0])
+            await call.refuse(FIRST_MESSAGE_CODE, problem_of(error).text)
         else:
             await call.reply(NewSecretAck(own_addresses(new_mesh)))
 

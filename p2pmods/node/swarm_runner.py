@@ -65,11 +65,6 @@ def has_custom_sumdb(config: Config) -> bool:
     return config.sumdb is not None and not config.sumdb.is_public
 
 
-def mesh_disabled_reason(config: Config) -> str | None:
-    """Return `mesh_problem` as a message."""
-    return str(problem) if (problem := mesh_problem(config)) else None
-
-
 def mesh_problem(config: Config, memberships: Memberships | None = None) -> Problem | None:
     """Return why the node runs no mesh, or None if it runs one. `memberships` default to the saved ones."""
     if not config.mesh:

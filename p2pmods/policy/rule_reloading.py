@@ -11,6 +11,7 @@ from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import RawValue, is_override, parse_raw_value, read_config_file, user_config_file
 from p2pmods.errors import UserError
 from p2pmods.policy.rules import Rules
+from p2pmods.problems import Problem
 from p2pmods.system.file_watch import Reloading
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class LiveRules:
             self._load,
             fallback=dict[str, RawValue](),
             on_problem=lambda problem: log.warning(
-                "failed to reload the rules; keeping the previous ones", error=problem.split("\n")[0]
+                "failed to reload the rules; keeping the previous ones", error=Problem.parse(problem).text
             ),
         )
 

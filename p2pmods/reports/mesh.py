@@ -57,6 +57,7 @@ class MeshReport(TypedDict):
 
     state: str  # "on", "paused" or "off"
     problem: str | None  # why the mesh is off
+    cause: NotRequired[str]  # `problem` without its hint
     code: NotRequired[str]  # the `problems.Code` of `problem` or `reluctance`, or empty
     swarm: NotRequired[str]
     database: NotRequired[str]

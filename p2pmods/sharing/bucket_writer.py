@@ -156,7 +156,7 @@ class BucketWriter:
             except _FAILURES as error:
                 self._record_failure(error)
             if self._failures:
-                await trio.sleep(self._retry.failed(str(self._problem).replace("\nhint: ", "; ")))
+                await trio.sleep(self._retry.failed(str(self._problem)))
                 continue
             self._record_success()
             self._is_resting = True
@@ -272,4 +272,4 @@ class BucketWriter:
         if isinstance(error, SourceError):
             reason = error.reason if error.source == BUCKET else f"{error.source}: {error.reason}"
             advice = _PERMISSION_ADVICE if isinstance(error, NoPermission) else error.advice
-            self._problem = f"{reason}\nhint: {advice}" if advice else reason
+            self._problem = str(Problem(reason, advice))

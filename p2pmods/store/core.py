@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import StoreError
+from p2pmods.errors import StoreError, problem_of
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.files import quarantine
@@ -161,7 +161,7 @@ class StoreCore:
         except OSError as error:
             self.disk_error = str(fs.store_error("write to", self.layout.data, error))
         except StoreError as error:
-            self.disk_error = str(error).partition("\nhint: ")[0]  # Reports show it on one line.
+            self.disk_error = problem_of(error).text  # Reports show it on one line.
         else:
             self.disk_error = None
 

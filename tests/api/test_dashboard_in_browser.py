@@ -406,6 +406,6 @@ async def test_go_commands_are_listed_with_their_downloads_and_failures(world: W
         await open_page(page, node)
         await plain.go(node, directory, "mod download")
         await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
-        for text in ("1 module from upstream", "<img src=x>", f"failed to get {WIDGET.path}@v1.9.9"):
+        for text in ("1 module from upstream", "<img src=x>", f"cannot download {WIDGET.path}@v1.9.9"):
             await in_thread(page.wait_text, text, "#commands")
         assert page.problems() == []

@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.errors import Unavailable
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed
+from p2pmods.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, World
 
@@ -174,12 +174,12 @@ def test_advice_comes_last_and_never_displaces_a_reason() -> None:
 
 
 def test_only_an_outage_gets_the_default_hint() -> None:
-    def text(verdict: FailureVerdict, reason: str = "timed out") -> str:
-        return FetchFailed("a@v1.0.0.zip", verdict, [Unavailable("upstream", reason)]).text()
+    def text(verdict: FailureVerdict, cause: Unavailable | None = None) -> str:
+        return FetchFailed("a@v1.0.0.zip", verdict, [cause or Unavailable("upstream", "timed out")]).text()
 
     assert "p2pmods doctor" in text(FailureVerdict.UNAVAILABLE).partition("\nhint: ")[2]
     assert "hint:" not in text(FailureVerdict.NOT_FOUND)
-    assert "hint:" not in text(FailureVerdict.UNAVAILABLE, CACHED_ONLY_MISS)
+    assert "hint:" not in text(FailureVerdict.UNAVAILABLE, CachedOnlyMiss())
 
 
 @pytest.mark.parametrize("mechanism", ["header", "prefix"])

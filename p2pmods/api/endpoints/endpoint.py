@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.api.module_proxy_responses import NO_STORE
 from p2pmods.errors import UserError
 from p2pmods.httpd.message import Response
+from p2pmods.problems import NO_SUCH_SESSION
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -36,7 +37,7 @@ class NoSuchSession(UserError):
     """The token belongs to no open session. The control API responds with 404."""
 
     def __init__(self) -> None:
-        super().__init__("no such session")  # Commands recognize a node by this exact text.
+        super().__init__(NO_SUCH_SESSION)
 
 
 def json_response(value: object) -> Response:

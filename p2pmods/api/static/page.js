@@ -121,7 +121,7 @@ function drawState() {
   const labels = { online: "upstream reachable", offline: "upstream unreachable", off: "upstream disabled" };
   const isUntried = upstream.state === "online" && !upstream.asked;
   const notes = [isUntried ? "upstream not contacted yet" : labels[upstream.state]];
-  if (mesh.state === "off") notes.push(`peer sharing off: ${(mesh.problem ?? "").split("\nhint: ")[0]}`);
+  if (mesh.state === "off") notes.push(`peer sharing off: ${mesh.cause}`);
   else if (mesh.state === "paused") notes.push("uploads paused");
   else if (mesh.reluctance) notes.push(`uploads suspended: ${mesh.reluctance}`);
   if (status.health.captive) notes.push("captive portal detected");
@@ -387,10 +387,7 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   ];
   const [first, second] = files.count || !packages ? [modules, packages] : [packages];
   const saved = rest.deltas.files > 0 && el("span.line", `delta downloads saved ${size(rest.deltas.bytes)}`);
-  const failure = ({ name: file, reason }) =>
-    reason.startsWith(displayName(file).replace(/\.(mod|zip)$/, ""))
-      ? reason
-      : `failed to get ${displayName(file)}: ${reason}`;
+  const failure = ({ name: file, reason }) => `cannot download ${displayName(file)}: ${reason}`;
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),

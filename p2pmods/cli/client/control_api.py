@@ -15,10 +15,11 @@ from urllib.parse import quote, urlencode, urlsplit
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.client.typed_client import TypedClient
-from p2pmods.cli.terminal.output import HINT, with_retry_hint
+from p2pmods.cli.terminal.output import with_retry_hint
 from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
-from p2pmods.errors import UserError, describe_error, printable
+from p2pmods.errors import UserError, describe_error, printable_problem
 from p2pmods.gomod.server_url import parse_url
+from p2pmods.problems import NO_SUCH_SESSION
 from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, stream_regular
 
 if TYPE_CHECKING:
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 MAX_RESPONSE_SIZE: Final = 256 << 20  # Bytes. `check` needs far less for 100,000 modules.
 UPLOAD_BLOCK_SIZE: Final = 256 << 10  # Bytes of an upload that are sent at a time.
-MAX_HINTS: Final = 3  # Maximum number of hints that are kept from one error response.
 MAX_PID: Final = 2**31 - 1  # The largest C int, which is what kill(2) accepts.
 
 
@@ -110,7 +110,7 @@ class RunningNode(TypedClient):
         except OSError as error:
             node = f"the node (process {self.pid}, {self.api})"
             advice = "try again; if the node still does not respond, terminate its process"
-            raise UserError(f"{node} is not responding: {describe_error(error)}{HINT}{advice}") from error
+            raise UserError(f"{node} is not responding: {describe_error(error)}", hint=advice) from error
         if status not in (200, 201):
             raise NodeRefused(status, _error_message(response))
         try:
@@ -173,7 +173,7 @@ def _accepts_token(node: RunningNode, timeout: float) -> bool:
         status, response = http_request(node.api, "GET", "/-/api/v1/sessions/none", headers, None, timeout)
     if status == 503:
         raise _Overloaded
-    return status == 404 and _error_message(response) == "no such session"
+    return status == 404 and _error_message(response) == NO_SUCH_SESSION
 
 
 def read_node_file(data: Path) -> RunningNode | None:
@@ -244,7 +244,7 @@ def _error_message(body: bytes) -> str:
         text = str(json.loads(body)["error"])
     except (ValueError, KeyError, TypeError, RecursionError):
         text = body.strip().decode("utf-8", "backslashreplace")
-    return HINT.join(printable(part, 500) for part in text.split(HINT, MAX_HINTS) if part)
+    return str(printable_problem(text))
 
 
 def _is_alive(pid: int) -> bool:

@@ -32,7 +32,7 @@ from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import contains_secret
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, last_problem
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
@@ -189,13 +189,8 @@ def _wait_for_other_node(data: Path) -> RunningNode | None:
 def _last_error(stderr_file: IO[bytes]) -> str:
     """Return the error that a failed node printed last, with its hint."""
     stderr_file.seek(0)
-    lines = stderr_file.read(64 << 10).decode("utf-8", "replace").strip().splitlines()
-    advice = f"\n{printable(lines.pop(), 500)}" if len(lines) > 1 and lines[-1].startswith("hint: ") else ""
-    return (
-        printable(lines[-1].removeprefix("p2pmods: "), 500) + advice
-        if lines
-        else "it exited without an error message"
-    )
+    problem = last_problem(stderr_file.read(64 << 10).decode("utf-8", "replace"))
+    return str(problem).removeprefix("p2pmods: ") or "it exited without an error message"
 
 
 def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> None:

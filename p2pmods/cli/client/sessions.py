@@ -16,6 +16,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.terminal.output import with_retry_hint
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.settings import GoSettings
+from p2pmods.problems import Problem
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -169,7 +170,6 @@ def parse_error_text(body: str) -> str:
 
     A hint stays on a line of its own.
     """
-    lines = [printable(line, 300) for line in body.splitlines() if line.strip()]
-    advice = [line for line in lines[1:] if line.startswith("hint: ")]
-    text = "; ".join([line for line in lines if line not in advice][:3])
-    return "\n".join([text.removeprefix("p2pmods: ").partition(": ")[2] or text, *advice[:1]])
+    problem = Problem.parse(body.strip())
+    text = "; ".join([printable(line, 300) for line in problem.text.splitlines() if line.strip()][:3])
+    return str(Problem(text.removeprefix("p2pmods: ").partition(": ")[2] or text, printable(problem.hint, 300)))

@@ -6,11 +6,13 @@ import contextlib
 import os
 import sys
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import httpx
 import trio
 
+from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session, parse_error_text
 from p2pmods.cli.modules.get_plan import GetPlan, Query, plan_targets
@@ -21,7 +23,7 @@ from p2pmods.cli.report.session_summary import summary
 from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size, warn
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable_problem
 from p2pmods.gocmd.project import find_go_files, load_go_sum
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.gomod.info import parse_info
@@ -84,21 +86,19 @@ class GetRun:
     async def resolve(self, query: Query) -> ModuleVersion | None:
         """Resolve a query to a module version. If that fails, record the failure and return None.
 
-        The path may name a package, so its parent paths are tried too.
+        The path may name a package, so its parent paths are tried too, for as long as the answer is "not found".
+        After any other failure the path may be a nested module, for which a parent module must not stand in.
         """
-        try:
-            return await self._resolve_exactly(query)
-        except _RESOLVE_ERRORS as error:
-            found = await self.resolve_parent(query)
-            if found is None:
-                self.failed[str(query)] = str(error)
-            return found
-
-    async def resolve_parent(self, query: Query) -> ModuleVersion | None:
-        """Return the module with the longest parent path of `query` that has a matching version, or None."""
-        for parent in query.parents():
-            with contextlib.suppress(*_RESOLVE_ERRORS):
-                return await self._resolve_exactly(parent)
+        failures = {}
+        for candidate in (query, *query.parents()):
+            try:
+                return await self._resolve_exactly(candidate)
+            except _RESOLVE_ERRORS as error:
+                if not _is_not_found(error):
+                    failures = {str(candidate): str(error)}
+                    break
+                failures = failures or {str(query): str(error)}
+        self.failed |= failures
         return None
 
     async def requirements(self, module: ModuleVersion) -> tuple[ModuleVersion, ...]:
@@ -127,17 +127,19 @@ class GetRun:
 
     async def _latest_version(self, query: Query) -> str:
         """Resolve `latest` as `go` does: the latest tag, else `@latest`, else the latest pseudo-version."""
-        listed = None
-        with contextlib.suppress(UserError, MalformedData):
+        listed, list_error = None, None
+        try:
             listed = await resolve_latest(query.path, await self._read(query.list_path), self._read_mod)
+        except (UserError, MalformedData) as error:
+            list_error = error
         if listed is not None and not is_pseudo_version(listed):
             return listed
         try:
             return await self._version_from_info(query)
-        except (UserError, MalformedData):
-            if listed is None:
-                raise
-            return listed
+        except (UserError, MalformedData) as error:
+            if listed is not None:
+                return listed
+            raise (list_error if list_error and not _is_not_found(list_error) else error) from None
 
     async def _version_from_info(self, query: Query) -> str:
         return parse_info(await self._read(query.url_path)).version
@@ -146,17 +148,26 @@ class GetRun:
         return await self._read(FileKey(module, FileKind.MOD).url_path)
 
     async def _read(self, path: str) -> bytes:
-        """GET `path` and return the body. Raises UserError with the node's reason unless the status is 200."""
+        """GET `path` and return the body. Raises NodeRefused with the node's reason unless the status is 200."""
         body = bytearray()
         async with self.client.stream("GET", f"{self.session.url}/{path}") as response:
             async for chunk in response.aiter_raw():
                 if len(body) < MAX_METADATA_SIZE:
                     body += chunk
         if response.status_code != 200:
-            raise UserError(
-                parse_error_text(body.decode("utf-8", "replace")) or f"HTTP status {response.status_code}"
-            )
+            raise NodeRefused(response.status_code, parse_error_text(body.decode("utf-8", "replace")))
         return bytes(body)
+
+
+def _is_not_found(error: Exception) -> bool:
+    """Return whether `go` would go on to the parent paths after `error`.
+
+    It does if the path cannot be that of a module, if no version matches, and after a 404. In a session, the node
+    responds to a refusal with 403 and to a temporary failure with 503.
+    """
+    if isinstance(error, NodeRefused):
+        return error.status == HTTPStatus.NOT_FOUND
+    return isinstance(error, MalformedData | InvalidPath | InvalidVersion)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,9 +195,8 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         failed = dict.fromkeys(report.get("mismatched", ()), _MISMATCH) | outcome.failed
         unproven = None if "mismatched" in report else outcome.unproven
         if _has_downloaded(report) and (trouble := report.get("trouble")):
-            cause = printable(trouble.partition("\nhint: ")[0], 500)
-            advice = "hint: run this again once the data directory is writable and has free space"
-            failed = {**failed, "cache": f"{cause}\n{advice}"}
+            advice = "run this again once the data directory is writable and has free space"
+            failed = {**failed, "cache": str(printable_problem(trouble)._replace(hint=advice))}
         if unproven is not None:
             report["unproven"] = min(report["unproven"], unproven)  # Some were verified after they were served.
         if as_json:
@@ -316,19 +326,12 @@ async def _download(plan: GetPlan, session: ProxySession) -> dict[str, str]:
             async with trio.open_nursery() as nursery:
                 for query in plan.queries:
                     nursery.start_soon(_add_resolved, download, query, plan)
-        # A path on the command line may be a package. Finding its module first keeps the package's .mod and .zip out
-        # of the node's list of failures.
-        infos = [FileKey(module, FileKind.INFO) for module in plan.named]
-        await download.fetch(infos)
-        with waiting("resolving versions"):
-            for key in infos:
-                if download.failed.get(str(key), "").startswith("not found"):
-                    await _replace_package(download, plan, key.module)
-        await download.fetch([key for key in plan.files if key not in infos])
-        for follow_up in (_replace_packages, _add_requirements):
-            with waiting("resolving dependencies"):
-                files = await follow_up(download, plan)
-            await download.fetch(files)
+                for module in plan.named:
+                    nursery.start_soon(_find_module, download, module, plan)
+        await download.fetch(list(plan.files))
+        with waiting("resolving dependencies"):
+            files = await _add_requirements(download, plan)
+        await download.fetch(files)
         return download.failed
 
 
@@ -342,28 +345,17 @@ async def _add_resolved(download: GetRun, query: Query, plan: GetPlan) -> None:
         plan.add(module)
 
 
-async def _replace_packages(download: GetRun, plan: GetPlan) -> list[FileKey]:
-    """Replace the named modules that turned out to be packages with the modules that contain them.
+async def _find_module(download: GetRun, named: ModuleVersion, plan: GetPlan) -> None:
+    """If `named` is a package, replace it in the plan by the module that contains it.
 
-    Return the new files.
+    Doing this first keeps the package's .mod and .zip out of the node's list of failures.
     """
-    files = []
-    for module in list(plan.named):
-        if all(str(FileKey(module, kind)) in download.failed for kind in FileKind):
-            files += await _replace_package(download, plan, module)
-    return files
-
-
-async def _replace_package(download: GetRun, plan: GetPlan, package: ModuleVersion) -> list[FileKey]:
-    """Replace `package` in the plan by the module that contains it, if there is one, and return the new files."""
-    parent = await download.resolve_parent(Query(package.path, package.version))
-    if parent is None:
-        return []
-    path = plan.named[package]
-    plan.drop(package)
-    for kind in FileKind:
-        download.failed.pop(str(FileKey(package, kind)), None)
-    return plan.add_named(parent, path)
+    module = await download.resolve(Query(named.path, named.version))
+    if download.failed.pop(str(named), None) is not None or (module and module.path == named.path):
+        return  # If it has failed, its files will too, and the node then reports more detail.
+    if module is not None:
+        plan.add_named(module, plan.named[named])
+    plan.drop(named)
 
 
 async def _add_requirements(download: GetRun, plan: GetPlan) -> list[FileKey]:

@@ -23,7 +23,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands import build_cache
-from p2pmods.cli.commands.setup import print_messages, setup_warnings
+from p2pmods.cli.commands.setup import setup_warnings
 from p2pmods.cli.go import editor
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.goproxy import Mode, node_url
@@ -32,14 +32,14 @@ from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.lifecycle import start_service
 from p2pmods.cli.team_plan import exposure_lines
-from p2pmods.cli.terminal.output import HINT, confirm, echo, echo_err, plural, split_hint, table, warn
+from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_messages, table, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.control.verdict import PUBLIC, go_report
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, printable, printable_problem
 from p2pmods.node.swarm_runner import has_custom_sumdb
-from p2pmods.problems import Code
+from p2pmods.problems import HINT, Code
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
@@ -226,9 +226,8 @@ def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> P
     response: InviteReport = node.get(f"swarms/{name}")
     saved = response.get("swarm")
     if response["problem"] is not None or saved is None:
-        cause, advice = split_hint(response["problem"] or "the node did not join it")
-        advice = advice or f"run `{suggest('doctor')}`"
-        raise UserError(f"cannot connect to team {name}: {cause}{HINT}{advice}")
+        cause, advice, _ = printable_problem(response["problem"] or "the node did not join it")
+        raise UserError(f"cannot connect to team {name}: {cause}", hint=advice or f"run `{suggest('doctor')}`")
     report = _wait_for_teammates(node, name, 0 if request.invite is None else TEAMMATE_TIMEOUT)
     if (problem := _rejection(report)) is not None and team.current is None:
         raise UserError(

@@ -15,6 +15,7 @@ from p2pmods.cli.report.mesh import (
     PUBLIC,
     all_peers,
     mesh_advice,
+    mesh_off_reason,
     mesh_rows,
     peer_name,
     resume_hint,
@@ -23,17 +24,16 @@ from p2pmods.cli.report.mesh import (
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
-    HINT,
     echo,
     echo_json,
     hint_lines,
     plural,
     size,
-    split_hint,
     table,
     terminal_width,
 )
 from p2pmods.errors import UserError, printable
+from p2pmods.problems import HINT, Problem
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -153,8 +153,8 @@ def format_offered(report: OfferedReport) -> list[str]:
     """Format a line for each offered module version and the totals, or the reason why nothing is offered."""
     mesh, files = report["mesh"], report["files"]
     if mesh["state"] == "off":
-        problem, advice = split_hint(mesh["problem"] or "")
-        return [f"Nothing is offered because peer sharing is off: {problem}.", *hint_lines(advice)]
+        text, hint, _ = mesh_off_reason(mesh)
+        return Problem(f"Nothing is offered because peer sharing is off: {text}.", hint).lines
     if mesh["state"] == "paused":
         return ["Nothing is offered because uploads are paused.", *hint_lines(resume_hint())]
     if reason := mesh.get("reluctance"):
@@ -213,9 +213,10 @@ def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:
     """Pause or resume uploads. Raises UserError if no node is running or peer sharing is off."""
     mesh = require_running_node(data).post("pause", {"paused": paused})["mesh"]
     if mesh["state"] == "off":
-        problem, advice = split_hint(mesh["problem"] or "")
-        failed = f"cannot {'pause' if paused else 'resume'} uploads while peer sharing is off: {problem}"
-        raise UserError(f"{failed}{HINT}{advice}" if advice else failed)
+        text, hint, _ = mesh_off_reason(mesh)
+        raise UserError(
+            f"cannot {'pause' if paused else 'resume'} uploads while peer sharing is off: {text}", hint=hint
+        )
     if as_json:
         echo_json({"mesh": mesh})
     elif paused:

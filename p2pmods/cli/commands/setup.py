@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
@@ -40,12 +40,13 @@ from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.service.lifecycle import follow_strict_mode
-from p2pmods.cli.terminal.output import echo, echo_json, table
+from p2pmods.cli.terminal.output import echo, echo_json, print_messages, table
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -55,9 +56,6 @@ if TYPE_CHECKING:
     from p2pmods.cli.go.editor import Change
     from p2pmods.config import Config
     from p2pmods.reports.cli_json_output import SetupReport
-
-
-MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can take 2,000.
 
 
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:
@@ -121,15 +119,6 @@ def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
         echo(line)
 
 
-def print_messages(texts: Iterable[str]) -> None:
-    """Print texts that may contain external input, each hint on its own line."""
-    for text in texts:
-        line, *hints = text.split("\nhint: ")
-        echo(printable(line, MAX_LINE))
-        for advice in hints:
-            echo(f"hint: {printable(advice, MAX_LINE)}")
-
-
 def node_lines(config: Config) -> list[str]:
     """Explain why `go` would not find the node at the address in GOPROXY. The list is empty if it would."""
     try:
@@ -157,12 +146,12 @@ def node_lines(config: Config) -> list[str]:
 
 def sharing_lines(config: Config) -> list[str]:
     """Describe what peers can see and download, or why peer sharing is off."""
-    from p2pmods.node.swarm_runner import mesh_disabled_reason
+    from p2pmods.node.swarm_runner import mesh_problem
 
-    problem = mesh_disabled_reason(config)
+    problem = mesh_problem(config)
     if problem is not None or config.sumdb is None:
-        reason, separator, advice = (problem or "").partition("\nhint: ")
-        return [f"Peer sharing is off: {reason}.{separator}{advice}"]
+        text, hint, _ = problem or Problem("")
+        return [str(Problem(f"Peer sharing is off: {text}.", hint))]
     patterns = ",".join(dict.fromkeys(split_patterns(config.private)))
     private = f", except {patterns}" if patterns else ", because no private patterns are set"
     return [

@@ -41,14 +41,13 @@ from p2pmods.cli.terminal.output import (
     plural,
     sections,
     size,
-    split_hint,
     table,
     upstream_text,
 )
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.control.health import Finding, attention, find_problems, settings_report
 from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, verdict
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
 
@@ -334,9 +333,9 @@ def _failure_lines(failures: list[FailureReport]) -> list[str]:
 def _cause(failure: FailureReport) -> str:
     """Return the node's explanation, or else the verdict and the response of the last source that was tried."""
     if failure["hint"] or not failure["tried"]:
-        return split_hint(failure["hint"] or failure["verdict"], 300)[0]
+        return printable_problem(failure["hint"] or failure["verdict"], 300).text
     source, reason = failure["tried"][-1]
-    return f"{printable(failure['verdict'])} ({printable(source)}: {split_hint(reason, 300)[0]})"
+    return f"{printable(failure['verdict'])} ({printable(source)}: {printable_problem(reason, 300).text})"
 
 
 def _alarm_lines(alarms: list[AlarmSummary]) -> list[str]:

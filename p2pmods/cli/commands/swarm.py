@@ -23,10 +23,9 @@ from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.team_plan import exposure_lines, team_to_create, team_to_join
-from p2pmods.cli.terminal.output import HINT, ago, echo, echo_json, hint_lines, plural, split_hint, table
+from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, table
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
-    MAX_INVITE_LENGTH,
     Memberships,
     PrivateSwarm,
     format_invite,
@@ -36,14 +35,15 @@ from p2pmods.config.machine_labels import node_label, read_names
 from p2pmods.config.setup_record import strict_token
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
 from p2pmods.config.values import parse_peers
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.problems import HINT, Problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.reports.mesh import InviteReport, SwarmReport, SwarmsReport
@@ -67,7 +67,7 @@ def create(name: str, data: Path | None, private: str | None) -> None:
         echo(f"Created team {name}.")
     else:
         echo(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
-    _print_lines(filter(None, [joined.problem]))
+    print_messages(filter(None, [joined.problem]))
     _print_shared_patterns(directory, swarm, [*notes, *joined.notes])
     if private is not None:
         _update_go_settings(directory)
@@ -84,7 +84,7 @@ def _print_invite(directory: Path, swarm: PrivateSwarm) -> None:
 def invite(name: str, data: Path | None) -> None:
     """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
     swarm, problem = _require_team(data_directory(data), name)
-    _print_lines(filter(None, [problem]))
+    print_messages(filter(None, [problem]))
     _print_invite(data_directory(data), swarm)
 
 
@@ -119,9 +119,8 @@ def _not_connected_message(problem: str | None, node: object) -> str | None:
         if is_running:
             return None
         return f"p2pmods is not running. It will connect to the team when it starts.{HINT}{start_hint()}"
-    reason, advice = split_hint(problem)
     state = "is not connected" if is_running else "will not connect"
-    return f"warning: the node {state} to the team: {reason}{HINT}{advice}"
+    return f"warning: the node {state} to the team: {problem}"
 
 
 def rotate(name: str, data: Path | None, without: Sequence[str] | str | None, *, online_only: bool = False) -> None:
@@ -164,7 +163,7 @@ def _print_rotation(name: str, response: RotationReport, names: Mapping[str, str
             echo(f"warning: {node_label(member, names)} did not get the new secret: {printable(problem)}")
     if offline:
         echo(f"{plural(len(offline), 'offline teammate')} will get it after reconnecting:")
-        _print_lines(table([(_label(m, names), f"last seen {ago(m['last_seen'])}") for m in offline], indent="  "))
+        print_messages(table([(_label(m, names), f"last seen {ago(m['last_seen'])}") for m in offline], indent="  "))
     if delivered or offline:
         command = suggest(f"swarm rotate {name} --without ID")
         echo(f"hint: if one of these machines is lost or unknown to you, revoke it now with `{command}`")
@@ -196,7 +195,7 @@ def join(invite_text: str, data: Path | None) -> None:
         )
     if joined.problem is not None:
         advice = ""
-        _print_lines([f"Joined team {swarm.name}.", joined.problem])
+        print_messages([f"Joined team {swarm.name}.", joined.problem])
     elif members:
         advice = f"build with `{suggest('run -- go build ./...')}` to download modules from your teammates"
         echo(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
@@ -205,7 +204,7 @@ def join(invite_text: str, data: Path | None) -> None:
         echo(f"Joined team {swarm.name}, but no teammate is online yet.")
     _print_shared_patterns(directory, swarm, joined.notes)
     _update_go_settings(directory)
-    _print_lines(hint_lines(advice))
+    print_messages(hint_lines(advice))
 
 
 def _join_public(directory: Path) -> None:
@@ -221,8 +220,7 @@ def _join_public(directory: Path) -> None:
             raise
     echo("Joined the public swarm. This node shares public modules with any p2pmods node on its network.")
     if response["problem"] is not None:
-        reason, advice = split_hint(response["problem"])
-        _print_lines([f"warning: peer sharing is off: {reason}{HINT}{advice}"])
+        print_messages([f"warning: peer sharing is off: {response['problem']}"])
 
 
 def _leave_public(directory: Path) -> None:
@@ -250,19 +248,19 @@ def _update_go_settings(directory: Path) -> None:
     private = teams.private_patterns()
     if not (private or any(read_added(directory).values()) or strict_token(directory)) or not find_go(os.environ):
         return
-    _print_lines(override_warnings(private, os.environ))
+    print_messages(override_warnings(private, os.environ))
     try:
         config = load_settings({"data": str(directory)}, show_notices=False)
         change = plan_for_teams(config, read_state(directory, os.environ), teams)
         with Rollback() as rollback:
             apply(change, rollback, os.environ)
     except UserError as error:
-        cause, advice = split_hint(str(error))
+        cause, advice, _ = problem_of(error)
         if missing := subtract_patterns(private, Patterns(GoSettings(os.environ).get("GOPRIVATE"))):
             advice = f"add {missing} to GOPRIVATE, so that `go` does not send these paths to public servers"
-        _print_lines([f"warning: failed to update Go's settings: {cause}{HINT}{advice}"])
+        print_messages([Problem(f"warning: failed to update Go's settings: {cause}", advice)])
         return
-    _print_lines(describe_private_edits(change))
+    print_messages(describe_private_edits(change))
     for edit in change.edits:
         if edit.stage is Stage.PROXY:
             echo(f"Ran `{redacted_command(edit, config)}`, because no team needs strict mode anymore.")
@@ -275,14 +273,7 @@ def _print_shared_patterns(directory: Path, swarm: PrivateSwarm, notes: list[str
     if swarm.all_patterns:
         for line in exposure_lines(load_settings({"data": str(directory)}, show_notices=False), swarm):
             echo(line)
-    _print_lines(dict.fromkeys(notes))
-
-
-def _print_lines(lines: Iterable[str]) -> None:
-    for line in lines:
-        text, advice = split_hint(line, MAX_INVITE_LENGTH)
-        for part in (text, *hint_lines(advice)):
-            echo(part)
+    print_messages(dict.fromkeys(notes))
 
 
 @dataclass(frozen=True, slots=True)

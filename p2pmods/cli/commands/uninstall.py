@@ -23,6 +23,7 @@ from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, printable
+from p2pmods.problems import Problem
 from p2pmods.store.datadir.inventory import read_inventory
 from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
 from p2pmods.suggested_commands import command_line, suggest
@@ -90,10 +91,10 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     if parts and not remaining:
         echo("Everything listed above was removed or undone.")
     for directory, reason in foreign.items():
-        cause, _, advice = reason.partition("\nhint: ")
+        cause, *hints = Problem.parse(reason).lines
         echo_err(FailureLine(f"p2pmods: did not remove {_printable_path(directory)} {cause}"))
-        if advice:
-            echo_err(f"hint: {advice}")
+        for line in hints:
+            echo_err(line)
     for line in _manual_steps(directories):
         echo(line)
     if not parts and not foreign:
@@ -162,7 +163,7 @@ def _try_remove(part: _Part) -> bool:
     except (P2pmodsError, OSError) as error:
         prefix = f"{_printable_path(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
         reason = f"{prefix}{describe_error(error)}" if isinstance(error, OSError) else str(error)
-        cause, _, advice = reason.partition("\nhint: ")
+        cause, advice, _ = Problem.parse(reason)
         action = part.action or f"remove the {part.name.lower()}"
         echo_err(FailureLine(f"p2pmods: cannot {action}: {cause}"))
         echo_err(f"hint: {advice or part.manual_fix}")

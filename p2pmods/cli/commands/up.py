@@ -22,10 +22,10 @@ from p2pmods.cli.client.port_holder import describe_listener
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.listen_port import ensure_free_port, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
-from p2pmods.cli.report.mesh import swarm_text
+from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
 from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.signals import cancel_on_signal
-from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size, split_hint
+from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.load import may_serve_remote
@@ -233,7 +233,7 @@ def introduction(node: Node) -> list[str]:
         "Peers": _mesh_rows(node, status),
         "Next steps": _next_steps(config, has_mesh=mesh["state"] != "off"),
     }
-    advice = hint_lines(split_hint(mesh["problem"] or "")[1])
+    advice = hint_lines(*mesh_off_reason(mesh).hints)
     return ["p2pmods is running. Press Ctrl-C to stop it.", *sections(groups), "", *advice]
 
 
@@ -271,7 +271,7 @@ def _module_cache(config: Config, held: CacheReport) -> str:
 def _mesh_rows(node: Node, status: StatusReport) -> list[tuple[str, str]]:
     config, mesh = node.config, status["mesh"]
     if mesh["state"] == "off":
-        return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
+        return [("Peer sharing", f"off: {mesh_off_reason(mesh).text}")]
     names = [swarm["name"] for swarm in status["swarms"]]
     uploads = ["public modules that the checksum database has verified"]
     if any(swarm.get("team") for swarm in status["swarms"]):

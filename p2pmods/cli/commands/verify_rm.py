@@ -8,8 +8,8 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, split_hint, table
-from p2pmods.errors import UsageError, printable
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, table
+from p2pmods.errors import UsageError, printable, printable_problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -46,7 +46,10 @@ def _print_verified(report: VerifyReport) -> None:
     elif not bad:
         echo(f"Checked {checked}: no corruption found.")
     else:
-        rows = [(printable(f"{file['module']}.{file['file']}", 500), split_hint(file["reason"])[0]) for file in bad]
+        rows = [
+            (printable(f"{file['module']}.{file['file']}", 500), printable_problem(file["reason"]).text)
+            for file in bad
+        ]
         head, *lines = table([("FILE", "PROBLEM"), *rows])
         for line in (head, *map(FailureLine, lines), "", f"Checked {checked}: {len(bad):,} corrupt."):
             echo(line)

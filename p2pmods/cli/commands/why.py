@@ -23,10 +23,9 @@ from p2pmods.cli.terminal.output import (
     hint_lines,
     labeled,
     size,
-    split_hint,
     table,
 )
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -146,7 +145,7 @@ def format_why(report: WhyReport) -> list[str]:
         ]
         lines += _block(_title(pinned), rows)
     for refused, times in _group_rejections(report.get("refused", [])):
-        rows = [("Reason", split_hint(refused["reason"])[0]), ("Source", source_text(refused["source"]))]
+        rows = [("Reason", printable_problem(refused["reason"]).text), ("Source", source_text(refused["source"]))]
         again = f" ({times:,} times, most recent shown)" if times > 1 else ""
         lines += _block(FailureLine(f"Rejected {_file_name(refused)}{again}"), rows)
     for mark in report.get("marks", []):

@@ -153,8 +153,9 @@ class BucketSource:
             raise self._failure(error) from error
 
     def _failure(self, error: SourceError) -> UserError:
-        # The client library ends a listing at a key such as `a//b` or `a/../b`, and cannot skip it.
-        is_bad_key = "invalid path" in error.reason
+        from p2pmods.bucket.client import InvalidKey
+
+        is_bad_key = isinstance(error, InvalidKey)
         advice = "delete that object" if is_bad_key else "check the URL, the endpoint and the credentials"
         return UserError(
             f"cannot read {printable(self.name, 500)}: {error.reason}"

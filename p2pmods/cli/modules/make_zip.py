@@ -12,6 +12,7 @@ from p2pmods.errors import InvalidPath, InvalidVersion, UserError, ZipRefused, Z
 from p2pmods.gomod import semver
 from p2pmods.gomod.modfile import MAX_GO_MOD, ModFile, parse_go_mod
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.paths import split_path_version
 from p2pmods.gomod.semver import is_pseudo_version
 from p2pmods.gomod.zipcheck import MAX_UNPACKED
 from p2pmods.gomod.zipfiles import choose_files
@@ -63,12 +64,12 @@ def _module_version(mod: ModFile, version: str) -> ModuleVersion:
             f"invalid module directive in go.mod: {error}\nhint: use a path such as git.example.com/team/lib"
         ) from error
     except InvalidVersion as error:
-        advice = "\nhint: use a version such as v1.2.3"
+        advice = "use a version such as v1.2.3"
         if semver.is_valid(version):
-            major = semver.major(version)
-            needs_suffix = major not in ("v0", "v1") and error.reason.startswith("should be v0 or v1")
-            advice = f"\nhint: add /{major} to the module path in go.mod" if needs_suffix else ""
-        raise UserError(f"{error}{advice}") from error
+            major, (_, suffix) = semver.major(version), split_path_version(mod.module_path) or ("", "")
+            needs_suffix = not suffix and major not in ("v0", "v1") and not semver.build(version)
+            advice = f"add /{major} to the module path in go.mod" if needs_suffix else ""
+        raise UserError(str(error), hint=advice) from error
 
 
 def _write(file: IO[bytes], module: ModuleVersion, tree: ModuleTree, chosen: list[SourceFile], mod: bytes) -> None:

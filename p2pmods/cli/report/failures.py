@@ -8,8 +8,10 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.terminal.output import HINT, FailureLine, plural
+from p2pmods.cli.terminal.output import FailureLine, plural
 from p2pmods.errors import printable
+from p2pmods.ingest.fetch_result import FailureVerdict
+from p2pmods.problems import Problem
 from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
@@ -23,9 +25,7 @@ MAX_NAMES: Final = 5  # Maximum number of additional modules named for one cause
 _FILE_SUFFIXES: Final = (".zip", ".mod", ".info")
 _LIST_SUFFIX: Final = "/@v/list"
 _RECORD_PREFIX: Final = "sumdb lookup/"
-_CACHE_MISSES: Final = ("not cached", "not there")  # The second comes from older nodes.
 _DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # Varies between equal failures: "next attempt in 4 s".
-_DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # An upstream's HTTP status that denies access.
 
 
 def failure_lines(
@@ -94,32 +94,26 @@ def _module_version(name: str) -> str:
 
 
 def _cause(failure: FailedDownload) -> str:
-    reason = failure["reason"].partition(HINT)[0].removeprefix(f"{failure['name']}: ")
+    reason = Problem.parse(failure["reason"]).text.removeprefix(f"{failure['name']}: ")
     return printable(reason, 1000)
 
 
 def _source_responses(failure: FailedDownload) -> list[str]:
-    """Return each source's response. A miss in Go's module cache is left out, because it is the normal case."""
-    tried = failure.get("tried", ())
-    return [
-        f"{printable(source)}: {printable(reason, 500)}" for source, reason in tried if reason not in _CACHE_MISSES
-    ]
+    return [f"{printable(source)}: {printable(reason, 500)}" for source, reason in failure.get("tried", ())]
 
 
 def _advice(failures: Sequence[FailedDownload], *, is_offline: bool) -> list[str]:
     """Return the advice that came with the failures, or else general advice for the first one."""
-    supplied = (failure.get("advice") or failure["reason"].partition(HINT)[2] for failure in failures)
-    specific = dict.fromkeys(printable(advice.removeprefix("hint: "), 500) for advice in supplied if advice)
+    supplied = (failure.get("advice") or Problem.parse(failure["reason"]).hint for failure in failures)
+    specific = dict.fromkeys(printable(advice, 500) for advice in supplied if advice)
     first = next((failure for failure in _one_per_module(failures) if "verdict" in failure), None)
     if specific or first is None:
         return list(specific)[:MAX_CAUSES]
-    if any(map(_DENIED.search, _source_responses(first))):
-        return ["check the module path and version, and that the upstream allows you to download it"]
-    if first["verdict"] == "refused" and first["name"].endswith(_FILE_SUFFIXES):
+    if first["verdict"] == FailureVerdict.REFUSED and first["name"].endswith(_FILE_SUFFIXES):
         module = quoted(printable(_module_version(first["name"]), 500))
         return [f"run `{suggest(f'why {module}')}` for details"]
     if is_offline:
         return ["turn off offline mode (`--offline` or the `offline` setting) and try again"]
-    if first["verdict"] == "not found":
+    if first["verdict"] == FailureVerdict.NOT_FOUND:
         return ["check the module path and version, and that GOPRIVATE matches the module if it is private"]
     return [f"check your network connection, or run `{suggest('doctor')}`"]

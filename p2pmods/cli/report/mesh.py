@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
+from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural
 from p2pmods.config.machine_labels import read_names, short_id, with_names
 from p2pmods.control.health import UNREACHABLE_PEER_HINT, team_problem
 from p2pmods.control.verdict import PUBLIC as PUBLIC
 from p2pmods.control.verdict import teams
-from p2pmods.errors import printable
-from p2pmods.problems import Problem
+from p2pmods.errors import printable, printable_problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
+    from p2pmods.problems import Problem
     from p2pmods.reports.common import SourceReport
     from p2pmods.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport, SwarmMember, SwarmReport
     from p2pmods.reports.status import StatusReport
@@ -84,7 +84,7 @@ def peer_names_text(peers: Sequence[PeerSummary | SwarmMember]) -> str:
 
 def mesh_off_reason(mesh: MeshReport) -> Problem:
     """Return why peer sharing is off, safe to print."""
-    return Problem(*split_hint(mesh["problem"] or ""))
+    return printable_problem(mesh["problem"])
 
 
 def online_peers(peers: Sequence[PeerSummary]) -> list[PeerSummary]:
@@ -207,7 +207,7 @@ def uploads_text(mesh: MeshReport) -> str:
 
 def seed_text(seed: SeedReport) -> str:
     """Describe how much a seed has copied and has queued, and why it is suspended if it is."""
-    problem = f" (suspended: {split_hint(seed['problem'])[0]})" if seed["problem"] else ""
+    problem = f" (suspended: {printable_problem(seed['problem']).text})" if seed["problem"] else ""
     return f"{plural(seed['copied'], 'module')} copied, {seed['waiting']:,} queued{problem}"
 
 
@@ -224,7 +224,7 @@ def peers_text(peers: Sequence[PeerSummary]) -> str:
 def unreachable_lines(mesh: MeshReport | SwarmReport) -> list[str]:
     """Describe each configured peer address that the node cannot connect to, with the reason."""
     return [
-        f"cannot connect to peer {printable(entry['address'])}: {split_hint(entry['reason'], 300)[0]}"
+        f"cannot connect to peer {printable(entry['address'])}: {printable_problem(entry['reason'], 300).text}"
         for entry in mesh.get("unreached", [])
     ]
 

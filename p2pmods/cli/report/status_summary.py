@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.report.mesh import all_peers, online_peers, peer_names_text, swarms_of, teammates_text
+from p2pmods.cli.report.mesh import (
+    all_peers,
+    mesh_off_reason,
+    online_peers,
+    peer_names_text,
+    swarms_of,
+    teammates_text,
+)
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -15,7 +22,6 @@ from p2pmods.cli.terminal.output import (
     labeled,
     plural,
     size,
-    split_hint,
     table,
 )
 from p2pmods.control.verdict import teams
@@ -136,7 +142,7 @@ def _lan_text(report: StatusReport) -> str:
         if is_open or not swarms:
             return "open to any machine while the node runs" if is_open else "nothing is shared"
     elif mesh["state"] == "off":
-        return f"closed (peer sharing is off: {split_hint(mesh['problem'] or '')[0]})"
+        return f"closed (peer sharing is off: {mesh_off_reason(mesh).text})"
     if not is_open:
         return "closed to machines outside your team"
     others = [peer for peer in online_peers(all_peers(report)) if not peer["teammate"]]

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TextIO
 
 from p2pmods.cli.service.restarter import DELAY_MESSAGE
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError, last_problem
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
@@ -69,10 +69,8 @@ def start_failure(data: Path) -> UserError:
     lines: list[str] = []
     with suppress(OSError):
         lines = read_log(data / LOG_FILE, 16 << 10).decode("utf-8", "replace").splitlines()
-    lines = [line for line in lines if DELAY_MESSAGE not in line]
-    advice = f"hint: read its log with `{suggest('logs')}`"
-    while lines and lines[-1].startswith("hint: "):
-        advice = printable(lines.pop(), 500)
-    if not lines or not lines[-1].startswith(ERROR_PREFIX):
-        return UserError(f"failed to start the node\nhint: read its log with `{suggest('logs')}`")
-    return UserError(f"failed to start the node: {printable(lines[-1].removeprefix(ERROR_PREFIX), 500)}\n{advice}")
+    text, hint, _ = last_problem("\n".join(line for line in lines if DELAY_MESSAGE not in line))
+    advice = f"read its log with `{suggest('logs')}`"
+    if not text.startswith(ERROR_PREFIX):
+        return UserError("failed to start the node", hint=advice)
+    return UserError(f"failed to start the node: {text.removeprefix(ERROR_PREFIX)}", hint=hint or advice)

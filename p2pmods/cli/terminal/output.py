@@ -12,7 +12,8 @@ import time
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from p2pmods.errors import printable
+from p2pmods.errors import printable_problem
+from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
 from p2pmods.util.redact import redact_urls
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
     from p2pmods.reports.status import CacheReport, UpstreamReport, UsageReport
 
-HINT: Final = "\nhint: "  # Separates a message from its advice.
+MAX_LINE: Final = 4096  # Characters in a printed line. An invite can take 3,500.
 _RED: Final = "\x1b[31m"
 _RESET: Final = "\x1b[0m"
 _UPSTREAM_STATES: Final = {"offline": "unreachable", "off": "disabled"}
@@ -47,21 +48,20 @@ def echo_err(text: str) -> None:
 
 def warn(text: str) -> None:
     """Print a warning on stderr, followed by its `hint:` line if it has one."""
-    problem, _, advice = text.partition(HINT)
-    echo_err(f"p2pmods: warning: {problem}")
-    if advice:
-        echo_err(f"hint: {advice}")
+    for line in Problem.parse(f"p2pmods: warning: {text}").lines:
+        echo_err(line)
 
 
-def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
-    """Split a message into the problem and its advice, which is "" if there is none. Both are made safe to print."""
-    problem, _, advice = text.partition(HINT)
-    return printable(problem, limit), printable(advice, limit)
+def print_messages(messages: Iterable[Problem | str]) -> None:
+    """Print messages that may contain external input on stdout, each hint on its own line."""
+    for message in messages:
+        for line in printable_problem(message, MAX_LINE).lines:
+            echo(line)
 
 
 def with_retry_hint(problem: str) -> str:
     """Append the advice for a request that the node did not respond to."""
-    return f"{problem}{HINT}check the node with `{suggest('status')}`, then try again"
+    return str(Problem(problem, f"check the node with `{suggest('status')}`, then try again"))
 
 
 def hint_lines(*advice: str) -> list[str]:

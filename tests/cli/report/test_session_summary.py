@@ -137,7 +137,7 @@ def test_summary_names_versions_hidden_by_the_cooldown() -> None:
 
 
 def test_failure_lists_the_module_each_response_and_a_hint() -> None:
-    tried = [["module cache", "not cached"], ["one", "404"], ["two", "refused\x1b[2J"]]
+    tried = [["one", "404"], ["two", "refused\x1b[2J"]]
     missing = [failure(f"{B}.{kind}", tried=tried, advice="try\x1b this") for kind in ("info", "mod", "zip")]
     assert summary_lines(report() | {"missing": [*missing, failure(f"sumdb lookup/{B}")]}, 1) == [
         f"p2pmods: cannot download {B}: not found",
@@ -169,8 +169,7 @@ def test_each_cause_is_explained_once() -> None:
         (failure(f"{B}.zip"), True, "--offline"),
         (failure(f"{B}.zip", "temporarily unavailable"), False, "p2pmods doctor"),
         (failure(f"{B}.zip", "refused"), False, f"p2pmods why {B}"),
-        (failure(B, "refused", tried=[["proxy", "403 Forbidden"]]), False, "upstream allows"),
-        (failure(f"{B}.zip", advice="hint: from an older node"), False, "hint: from an older node"),
+        (failure(f"{B}.zip", advice="try this"), False, "hint: try this"),
     ],
 )
 def test_the_report_ends_with_a_fitting_hint(missing: Any, is_offline: bool, word: str) -> None:
