@@ -27,4 +27,5 @@ def tolerate_broken_files() -> None:
         return
     words = [*context.command_path.split()[1:], *["--undo"] * bool(context.params.get("undo"))]
     if TOLERANT_COMMANDS & {" ".join(words[:1]), " ".join(words)}:
-        tolerance.set(Tolerance(None if words == ["doctor"] else warn))  # `doctor` reports them as a failed check.
+        # These two report the problems themselves, together with those that the node has found.
+        tolerance.set(Tolerance(None if words in (["doctor"], ["status"]) else warn))

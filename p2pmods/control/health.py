@@ -92,6 +92,12 @@ def find_problems(report: StatusReport) -> list[Finding]:
     return [finding for applies, check in CHECKS if applies(report) for finding in check(report)]
 
 
+def unreported(messages: Iterable[str], report: StatusReport) -> list[str]:
+    """Return the warnings about the settings, without an error in config.toml that the node has found too."""
+    known = [section["problem"] or "" for section in (report.get("rules"), report.get("config")) if section]
+    return [message for message in messages if not any(problem.endswith(message) for problem in known)]
+
+
 def attention(problems: Iterable[Finding]) -> list[AttentionItem]:
     """Return `problems` as the verdict lists them."""
     return [{"text": found.text, "hint": found.advice} for found in problems]

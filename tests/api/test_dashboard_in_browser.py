@@ -393,7 +393,8 @@ async def test_dashboard_reports_a_stopped_or_restarted_node(world: World, page:
     async with world.node() as node:
         await open_page(page, node)
         port = node.node.url.rpartition(":")[2]
-    await in_thread(page.wait_text, "not responding", "#notice")
+    await in_thread(page.wait_text, "Reconnecting", "#notice")
+    assert "p2pmods status" in page.text("#attention")
     assert "not responding" in page.text("#verdict")
     async with world.node(listen=f"127.0.0.1:{port}"):
         await in_thread(page.wait_text, "restarted", "#sign-in")

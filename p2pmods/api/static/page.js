@@ -27,7 +27,7 @@ class Unreachable extends Error {}
 
 async function request(path, options) {
   const response = await fetch(API + path, options).catch(() => {
-    throw new Unreachable("The node is not responding. The dashboard will reconnect automatically.");
+    throw new Unreachable("Reconnecting to the node…");
   });
   if (response.status === 401) throw new Unauthorized();
   if (response.status === 404) return null;
@@ -66,7 +66,10 @@ const guarded = (work) => async () => {
   } catch (error) {
     if (error instanceof Unauthorized) showSignIn("This tab was signed out because the node restarted.");
     else $("notice").textContent = sanitize(error.message);
-    if (error instanceof Unreachable) drawVerdict({ ok: false, text: "p2pmods is not responding.", attention: [] });
+    if (error instanceof Unreachable && live) {
+      const stale = { text: "The figures below are out of date.", hint: `run \`${hint("status")}\`` };
+      drawVerdict({ ok: false, text: "p2pmods is not responding.", attention: [stale] });
+    }
   }
 };
 

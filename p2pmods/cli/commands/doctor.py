@@ -33,7 +33,7 @@ from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import overbroad_pattern_error
-from p2pmods.control.health import Finding, Severity, failed, find_problems, fixable, notice, team_problem
+from p2pmods.control.health import Finding, Severity, failed, find_problems, fixable, notice, team_problem, unreported
 from p2pmods.control.verdict import is_server, is_untouched, teams
 from p2pmods.errors import P2pmodsError, UserError, printable, problem_of
 from p2pmods.gocmd.run_go import go_env_reader
@@ -124,7 +124,8 @@ def _closing_lines(status: StatusReport, data: Path) -> list[str]:
     advice = hint_lines(next_step(status, data))
     if status["api"] is None and not is_untouched(status, status["go"]):
         skip_note = "The network checks were skipped because the node is not running."
-        return [skip_note, *hint_lines(start_hint(data))]
+        is_advised = status["go"]["set_up"] and not status["starts_on_demand"]  # by the GOPROXY check
+        return [skip_note, *hint_lines("" if is_advised else start_hint(data))]
     return [status["verdict"]["text"], *advice] if advice else []
 
 
@@ -173,8 +174,7 @@ def merge(problems: list[Finding], probes: list[Finding]) -> list[Finding]:
 def _probes(
     config: Config, go: Mapping[str, str] | None, node: RunningNode | None, report: StatusReport
 ) -> Iterator[Finding]:
-    yield check_notices(config.notices, go or {})
-    yield from (notice("rules", warning) for warning in rule_warnings(config))
+    yield from _check_settings(config, go or {}, report)
     on_demand = report["starts_on_demand"]
     yield check_port(config, node, on_demand=on_demand)
     if go is None:
@@ -204,6 +204,12 @@ def _probes(
         yield from describe_node(report)
 
 
+def _check_settings(config: Config, go: Mapping[str, str], report: StatusReport) -> Iterator[Finding]:
+    if (notices := unreported(config.notices, report)) or not config.notices:
+        yield check_notices(notices, go)
+    yield from (notice("rules", warning) for warning in rule_warnings(config))
+
+
 def _explain_sumdb_off(config: Config, report: StatusReport) -> Iterator[Finding]:
     """Yield the remedy for a checksum database that is disabled by Go's settings, or only in the running node."""
     for problem in find_problems(report):
@@ -222,7 +228,7 @@ def _go_env() -> Mapping[str, str] | None:
         return GoSettings(os.environ).emulate_go_env()
 
 
-def check_notices(notices: tuple[str, ...], go: Mapping[str, str]) -> Finding:
+def check_notices(notices: Sequence[str], go: Mapping[str, str]) -> Finding:
     """Report the first warning that `up` would print about the settings, or pass if there is none."""
     reported = {go_pattern_problem(name, go.get(name, "")) for name in GO_NAMES}  # by `check_private`
     if others := [text for text in notices if text not in reported]:

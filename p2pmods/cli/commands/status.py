@@ -43,9 +43,11 @@ from p2pmods.cli.terminal.output import (
     size,
     table,
     upstream_text,
+    warn,
 )
+from p2pmods.config.broken_files import unreported_problems
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.health import Finding, attention, find_problems, settings_report
+from p2pmods.control.health import Finding, attention, find_problems, settings_report, unreported
 from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, verdict
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.gocmd.settings import GoSettings
@@ -70,6 +72,12 @@ def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
     """Print the status. Never starts a node."""
     directory = data_directory(data)
     report = status_report_for(directory)
+    _print_status(report, directory, as_json=as_json, verbose=verbose)
+    for problem in unreported(unreported_problems(), report):
+        warn(problem)
+
+
+def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbose: bool) -> None:
     shown = with_verdict(report, directory)
     if as_json:
         echo_json(
