@@ -11,6 +11,7 @@ from typing import Final, NoReturn
 
 import click
 
+from p2pmods.cli.fast_imports import deferred_dataclass_methods
 from p2pmods.cli.signals import interrupted_status, treat_sigterm_as_ctrl_c
 from p2pmods.cli.terminal.output import FailureLine, render
 from p2pmods.cli.terminal.streams import discard_stdout, flush_or_discard_stdout, is_broken_pipe, prepare_streams
@@ -45,7 +46,8 @@ def run(arguments: list[str]) -> int:
 def _run(arguments: list[str]) -> int:
     ensure_home()
     try:
-        from p2pmods.cli.app import app  # Inside `try`, because Ctrl-C may interrupt this import.
+        with deferred_dataclass_methods():
+            from p2pmods.cli.app import app  # Inside `try`, because Ctrl-C may interrupt this import.
 
         if instruction := os.environ.get(COMPLETION_VARIABLE):
             return _complete(app, instruction)

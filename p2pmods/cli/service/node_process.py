@@ -9,7 +9,7 @@ import traceback
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.gc_pause import paused_gc
+from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.cli.service.activation import START_FAILED_MESSAGE, can_be_held
 from p2pmods.cli.service.log_file import ERROR_PREFIX
 from p2pmods.cli.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
@@ -53,7 +53,7 @@ def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_
                 _back_off(record.begin(time.time()), inherited)
             if service_file is not None:
                 flags = enter_service(service_file)
-            with paused_gc():
+            with fast_imports():
                 from p2pmods.cli.commands.up import up
 
             status = up(flags, with_parent=with_parent, is_service=is_service, inherited=inherited, on_ready=on_ready)

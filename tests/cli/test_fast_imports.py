@@ -1,0 +1,60 @@
+"""The shortcuts that speed up imports change nothing else."""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+import inspect
+import sys
+from dataclasses import FrozenInstanceError, dataclass, field, replace
+
+import pytest
+
+from p2pmods.cli.fast_imports import fast_imports
+
+
+@pytest.fixture(autouse=True)
+def _unfreeze():
+    yield
+    gc.unfreeze()
+
+
+def test_everything_is_restored_after_the_block() -> None:
+    before = dict(vars(dataclasses))
+    with fast_imports():
+        assert not gc.isenabled()
+    assert gc.isenabled()
+    assert gc.get_freeze_count() > 0
+    with pytest.raises(ImportError), fast_imports():
+        raise ImportError
+    assert gc.isenabled()
+    assert vars(dataclasses) == before
+
+
+@pytest.mark.parametrize("slots", [True, False])
+def test_dataclasses_behave_as_usual(slots: bool) -> None:
+    with fast_imports():
+
+        @dataclass(frozen=True, slots=slots, order=True)
+        class Point:
+            """A docstring, without which `dataclass` uses `__init__` at once."""
+
+            x: int
+            tags: tuple[str, ...] = field(default_factory=tuple)
+
+    class Derived(Point):
+        pass
+
+    assert inspect.isfunction(vars(Point)["__init__"]) == (sys.version_info >= (3, 13))
+    assert Derived(1).tags == ()
+    assert inspect.isfunction(vars(Point)["__init__"])
+    assert "__init__" not in vars(Derived)
+    assert Point(1) == replace(Point(2), x=1) < Point(2)
+    assert len({Point(1), Point(1), Point(2)}) == 2
+    assert repr(Point(1)).endswith(".Point(x=1, tags=())")
+    with pytest.raises(FrozenInstanceError):
+        Point(1).x = 2
+    with pytest.raises(FrozenInstanceError):
+        del Point(1).x
+    with pytest.raises(TypeError, match=r"Point.__init__\(\) missing"):
+        Point()
