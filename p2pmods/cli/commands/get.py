@@ -127,19 +127,20 @@ class GetRun:
 
     async def _latest_version(self, query: Query) -> str:
         """Resolve `latest` as `go` does: the latest tag, else `@latest`, else the latest pseudo-version."""
-        listed, list_error = None, None
+        listed = None
         try:
             listed = await resolve_latest(query.path, await self._read(query.list_path), self._read_mod)
         except (UserError, MalformedData) as error:
-            list_error = error
+            if not _is_not_found(error):
+                raise
         if listed is not None and not is_pseudo_version(listed):
             return listed
         try:
             return await self._version_from_info(query)
-        except (UserError, MalformedData) as error:
-            if listed is not None:
-                return listed
-            raise (list_error if list_error and not _is_not_found(list_error) else error) from None
+        except (UserError, MalformedData):
+            if listed is None:
+                raise
+            return listed
 
     async def _version_from_info(self, query: Query) -> str:
         return parse_info(await self._read(query.url_path)).version

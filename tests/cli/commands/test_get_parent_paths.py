@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Final
 
 import pytest
@@ -44,6 +43,7 @@ async def test_a_parent_does_not_stand_in_for_a_nested_module_that_fails(world: 
         if kind == "denied":
             rule = f'[[deny]]\nmodule = "{NESTED.path}"\nexact = true\nreason = "steals credentials"\n'
             (node.node.config.data / "config.toml").write_text(rule)
+            world.upstream.fault("/@latest", faults.status(404))  # as in a static proxy
         elif kind == "removed":
             node.node.store.remove(NESTED)
         elif kind == "malware":
@@ -53,10 +53,8 @@ async def test_a_parent_does_not_stand_in_for_a_nested_module_that_fails(world: 
             world.upstream.fault(f"{NESTED.path}/@", faults.status(int(REASONS[kind])))
         targets = [f"{NESTED.path}@latest", f"{NESTED.path}/pkg@latest", f"{NESTED.path}/pkg@v1.0.0"]
         for target in targets + [str(NESTED)] * (kind != "removed"):  # An exact version would lift `rm`.
-            done = await machine.run("get", target, "--json")
-            reasons = [failure["reason"] for failure in json.loads(done.out)["failed"]]
-            assert reasons, target
-            assert all(REASONS[kind] in reason for reason in reasons), (target, reasons)
+            done = await machine.run("get", target)
+            assert (done.status, REASONS[kind] in done.err, ": not found" in done.err) == (1, True, False), done.err
     assert not world.asked(f"{PARENT.path}/@")
 
 
