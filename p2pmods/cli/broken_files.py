@@ -21,11 +21,16 @@ TOLERANT_COMMANDS: Final = frozenset(
 )
 
 
-def tolerate_broken_files() -> None:
-    """Let the running command go on despite broken files from now on, if it is one of TOLERANT_COMMANDS."""
+def tolerate_broken_files() -> bool:
+    """Let the running command go on despite broken files from now on, if it is one of TOLERANT_COMMANDS.
+
+    Return whether this is the first call for `status` or `doctor`, which should then look for broken files.
+    """
     if (context := click.get_current_context(silent=True)) is None or tolerance.get() is not None:
-        return
+        return False
     words = [*context.command_path.split()[1:], *["--undo"] * bool(context.params.get("undo"))]
+    is_checking = words in (["doctor"], ["status"])
     if TOLERANT_COMMANDS & {" ".join(words[:1]), " ".join(words)}:
         # These two report the problems themselves, together with those that the node has found.
-        tolerance.set(Tolerance(None if words in (["doctor"], ["status"]) else warn))
+        tolerance.set(Tolerance(None if is_checking else warn))
+    return is_checking

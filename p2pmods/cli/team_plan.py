@@ -11,7 +11,7 @@ from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import plural
 from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, is_successor, new_secret, parse_invite
 from p2pmods.config.settings import BY_KEY
-from p2pmods.config.sources import collect, parse_raw_value
+from p2pmods.config.sources import collect, is_usable, parse_raw_value
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import parse_team_patterns, subtract_patterns, team_patterns_from_goprivate
 from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
@@ -39,7 +39,8 @@ class OutdatedInvite(UserError):
 def current_teams(data: Path) -> dict[str, PrivateSwarm]:
     """Return the teams of the node on `data`, including one in the `swarm` setting. Raises UserError."""
     given = collect(inherited_flags({"data": str(data)}), os.environ)[0].get("swarm")
-    setting = PUBLIC_SWARM if given is None else parse_raw_value(BY_KEY["swarm"], given)
+    key = BY_KEY["swarm"]
+    setting = parse_raw_value(key, given) if given and is_usable(key, given) else PUBLIC_SWARM
     assert isinstance(setting, SwarmSetting)
     return Memberships.read(data, setting).teams
 

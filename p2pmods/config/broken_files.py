@@ -9,13 +9,17 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
+
+from p2pmods.system.state_files import BrokenFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
     from p2pmods.errors import UserError
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +44,20 @@ def tolerate(file: Path | None, error: UserError) -> None:
         current.problems[file] = str(error)
         if current.warn is not None:
             current.warn(str(error))
+
+
+def read_or_tolerate(read: Callable[[Path], T], path: Path) -> T | None:
+    """Return `read(path)`, or None if that meets a broken state file that the running command can do without."""
+    try:
+        return read(path)
+    except BrokenFile as error:
+        tolerate(error.path, error)
+        return None
+
+
+def is_tolerated(*names: str) -> bool:
+    """Return whether the command has gone on without a part of a file with one of these names."""
+    return (current := tolerance.get()) is not None and any(file.name in names for file in current.problems)
 
 
 def unreported_problems() -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -50,11 +49,8 @@ def goflags_edit(data: Path) -> GoflagsEdit | None:
 
 
 def _read_field(data: Path, key: str) -> Any:
-    with (
-        suppress(OSError, ValueError, TypeError, KeyError, RecursionError),
-        open_for_reading(data / FILE_NAME) as file,
-    ):
-        return json.loads(file.read(MAX_ENV_FILE_SIZE))[key]
+    with suppress(BrokenFile):
+        return read_json(data / FILE_NAME, MAX_ENV_FILE_SIZE, lambda table: table[key])
     return None
 
 

@@ -1,4 +1,4 @@
-"""Create the data directory safely, and name the file in it through which commands find the running node.
+"""Create the data directory safely, and read the file in it through which commands find the running node.
 
 Commands use this without opening the store. `store/datadir/lifecycle.py` adds the subdirectories and the lock.
 """
@@ -8,15 +8,40 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from p2pmods.errors import StoreError
+from p2pmods.errors import StoreError, UserError
+from p2pmods.system.files import fallback_directory, is_private_directory
+from p2pmods.system.state_files import BrokenFile, DamagedFile, read_json
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 NODE_FILE: Final = "node.json"  # A running node writes it, so that commands can find the node.
+# Only that file has the token with which a command can stop the node, so the node writes it twice.
+NODE_COPY: Final = "node.copy"
 MAX_NODE_FILE_SIZE: Final = 64 << 10  # bytes
+
+T = TypeVar("T")
+
+
+def read_node_json(data: Path, parse: Callable[[Any], T]) -> T | None:
+    """Return what `parse` makes of node.json, or None if no copy is valid. Its node may have exited.
+
+    Raises UserError if it belongs to another user.
+    """
+    fallback = fallback_directory(data)  # A node writes the file there when its disk is full.
+    directory = fallback if is_private_directory(fallback) and (fallback / NODE_FILE).is_file() else data
+    for name in (NODE_FILE, NODE_COPY):
+        try:
+            if (found := read_json(directory / name, MAX_NODE_FILE_SIZE, parse)) is not None:
+                return found
+        except BrokenFile as error:
+            if isinstance(error.__cause__, PermissionError) and not isinstance(error, DamagedFile):
+                problem = f"cannot read {data / NODE_FILE}: the node belongs to another user"
+                raise UserError(problem, hint="use your own data directory with `--data DIR`") from error
+    return None
 
 
 def make_data_directory(data: Path) -> None:

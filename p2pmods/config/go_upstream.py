@@ -19,6 +19,8 @@ from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import MalformedData, UserError
 from p2pmods.gomod.goproxy import ProxyStep, parse_goproxy
+from p2pmods.problems import Problem
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from p2pmods.config.settings import Config
@@ -43,8 +45,8 @@ class UpstreamChoice(NamedTuple):
 class GoUpstream:
     """Chooses the upstream of a node that listens on `listen` and started with `config` and Go's `values`.
 
-    If `follows_go` is false, the upstream stays as it is. That includes a node whose `no_proxy` setting has chosen
-    the private paths for this particular upstream.
+    The `no_proxy` setting chooses the private paths for one particular upstream: the one that `setup` had recorded at
+    the start or, without that, the first one. They do not follow GOPROXY to other proxies.
     """
 
     def __init__(self, config: Config, listen: Address, values: GoValues) -> None:
@@ -54,7 +56,9 @@ class GoUpstream:
         self._record: SetupRecord | None = None
         self._is_explicit = config.origins["upstream"] not in GO_ORIGINS
         self._has_own_list = not config.origins["no_proxy"].startswith(("go env", "private"))
-        self.follows_go = not (self._is_explicit or self._has_own_list)
+        with suppress(UserError):
+            self._record = read_setup_record(config.data)
+        self._chosen = _urls(_parse(self._record.upstream) if self._record else config.upstream)
 
     def choose(self, values: GoValues) -> UpstreamChoice:
         """Return the upstream that belongs to `values`. Blocks briefly."""
@@ -74,18 +78,30 @@ class GoUpstream:
             return UpstreamChoice(steps, is_trusted or self._has_own_list)
         # At startup, `go env` has the last word, because `go` may be a wrapper script.
         is_as_started = record is None and current == self._first.get("GOPROXY", "")
-        if self.follows_go and named and not is_as_started:
+        if named and not is_as_started:
             steps = named
         is_trusted = self._permits(named, steps) if named else is_as_started
         if current != saved:  # A GOPROXY variable overrides the file.
             is_trusted &= self._permits(self._proxies(current), steps)
-        return UpstreamChoice(steps, is_trusted or self._has_own_list)
+        return UpstreamChoice(steps, self._is_chosen(steps) if self._has_own_list else is_trusted)
 
     def client_permits(self, goproxy: str, values: GoValues, steps: Steps) -> bool:
         """Return whether a command with this GOPROXY may have its private paths sent to the upstream `steps`."""
-        if self._has_own_list or goproxy in (values.get("GOPROXY"), values.saved.get("GOPROXY")):
+        if self._is_chosen(steps) or goproxy in (values.get("GOPROXY"), values.saved.get("GOPROXY")):
             return True  # `choose` has decided.
         return self._permits(self._proxies(goproxy), steps)
+
+    def distrust_problem(self) -> Problem:
+        """Return why an upstream that is not trusted gets no private paths."""
+        cause = "GOPROXY lists other proxies"
+        hint = f"make the upstream in `{suggest('config')}` match GOPROXY, or set no_proxy to none if it may see them"
+        if self._has_own_list:
+            cause = "GOPROXY has changed, and no_proxy was set for the former proxies"
+            hint = "in config.toml, set upstream to the proxies that may see them or remove no_proxy, then restart"
+        return Problem(f"private modules are not requested from the node's upstream, because {cause}", hint)
+
+    def _is_chosen(self, steps: Steps) -> bool:
+        return self._has_own_list and (self._is_explicit or _urls(steps) <= self._chosen)
 
     def _permits(self, named: Steps, steps: Steps) -> bool:
         """Return whether a path that `go` would send to `named` may go to `steps`.

@@ -15,7 +15,6 @@ import base64
 import hashlib
 import hmac
 import ipaddress
-import json
 import re
 import secrets
 import unicodedata
@@ -29,7 +28,7 @@ from p2pmods.config.values import PUBLIC_SWARM, Address, SwarmSetting, parse_pee
 from p2pmods.errors import UserError
 from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -349,7 +348,7 @@ class Memberships:
         return current
 
     def write(self, data: Path) -> None:
-        """Replace DATA/swarms.json, readable only by its owner. Raises UserError if that fails."""
+        """Replace DATA/swarms.json, readable only by its owner, and back up a broken one. Raises UserError."""
         table: dict[str, Any] = {"swarms": [swarm.to_json() for swarm in self.joined.values()]}
         if self.public_choice is not None:
             table["public"] = self.public_choice
@@ -357,29 +356,26 @@ class Memberships:
             table["rotated"] = {"secret": self.successor.hex(), "replaces": self.replaced}
         try:
             make_data_directory(data)
+            try:
+                self.read(data)
+            except BrokenFile as broken:
+                broken.back_up()
             write_private_json(data / FILE_NAME, table)
         except OSError as error:
             raise UserError(f"cannot write {data / FILE_NAME}: {error.strerror or error}") from error
 
     @classmethod
     def read(cls, data: Path, setting: SwarmSetting = PUBLIC_SWARM) -> Memberships:
-        """Read DATA/swarms.json, which may be missing. Raises UserError if it is damaged."""
-        path = data / FILE_NAME
-        try:
-            with open_for_reading(path) as file:
-                raw = file.read(MAX_FILE_SIZE + 1)
-        except (FileNotFoundError, NotADirectoryError):
-            return cls(setting)
-        except OSError as error:
-            raise UserError(f"cannot read {path}: {error.strerror}") from error
-        try:
-            table = json.loads(raw)
+        """Read DATA/swarms.json, which may be missing. Raises BrokenFile."""
+
+        def parse(table: Any) -> Memberships:
             teams, public = [PrivateSwarm.from_json(team) for team in table["swarms"]], table.get("public")
             if len(teams) > MAX_SWARMS or not isinstance(public, bool | None):
                 raise ValueError("too many teams, or an invalid choice")
             return cls(setting, {team.name: team for team in teams}, public, *_parse_rotated(table.get("rotated")))
-        except (ValueError, KeyError, TypeError, RecursionError) as error:
-            raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
+
+        hint = "delete it, then join your teams again"
+        return read_json(data / FILE_NAME, MAX_FILE_SIZE, parse, hint=hint) or cls(setting)
 
 
 def _parse_rotated(table: object) -> tuple[bytes | None, tuple[str, ...]]:

@@ -15,7 +15,6 @@ from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_pr
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
-from p2pmods.config.setup_record import FILE_NAME as SETUP_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import (
     InvalidSetting,
@@ -149,11 +148,7 @@ class _Loader:
             self.values["disk_limit"] = AUTO_SEED_LIMIT
         self._check_units()
         self._check_signers()
-        try:
-            record = read_setup_record(self.values["data"])
-        except UserError as error:
-            tolerate(self.values["data"] / SETUP_FILE, error)
-            record = None
+        record = read_setup_record(self.values["data"])
         self._load_upstream(record)
         self._load_sumdb()
         self._load_patterns()

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -40,11 +39,13 @@ def name_from_hostname(host: str) -> str:
 def read_names(data: Path) -> dict[str, str]:
     """Return the saved names by node ID, or an empty dict if the file is missing or corrupt."""
     try:
-        with open_for_reading(data / FILE_NAME) as file:
-            saved = json.loads(file.read(MAX_FILE_SIZE))
-        return {node: name for node, name in saved.items() if is_machine_name(name)}
-    except (OSError, ValueError, AttributeError, TypeError, RecursionError):
+        return read_json(data / FILE_NAME, MAX_FILE_SIZE, _valid_names) or {}
+    except BrokenFile:
         return {}
+
+
+def _valid_names(saved: Mapping[str, str]) -> dict[str, str]:
+    return {node: name for node, name in saved.items() if is_machine_name(name)}
 
 
 def short_id(node: str) -> str:

@@ -20,7 +20,6 @@ When in doubt, everything is private: if the saved lists are unreadable or too n
 
 from __future__ import annotations
 
-import json
 import threading
 from dataclasses import replace
 from functools import partial
@@ -35,9 +34,7 @@ from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -48,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address, SwarmSetting
     from p2pmods.gocmd.settings import GoSettings, GoValues
     from p2pmods.gomod.patterns import PathMatcher
+    from p2pmods.problems import Problem
     from p2pmods.reports.status import PrivacyReport
 
 FILE_NAME: Final = "private.json"
@@ -114,7 +112,14 @@ class Privacy:
         )
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
         self._file = config.data / FILE_NAME
-        self._remembered = _read_saved_lists(self._file)
+        self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)
+        self._damage: BrokenFile | None = None
+        try:
+            self._remembered = _read_saved_lists(config.data)
+        except BrokenFile as error:
+            self._damage = error
+            if listen is not None:
+                log.warning("cannot read saved private patterns", reason=str(error))
         readings = go.current()
         self._upstream = GoUpstream(config, listen or config.listen, readings[0])
         # `go` may be a wrapper script that reports settings that differ from Go's env files.
@@ -152,7 +157,7 @@ class Privacy:
             lists.hides(path) and not self._upstream.client_permits(lists.goproxy, reading.readings[0], steps)
             for lists in (*self.sessions(), *last)
         ):
-            return Route(steps, uses_proxies=False, problem=_other_proxy_problem())
+            return Route(steps, uses_proxies=False, problem=self._upstream.distrust_problem())
         return Route(steps, uses_proxies=True)
 
     def upstream(self) -> Steps:
@@ -214,6 +219,9 @@ class Privacy:
             }
             if new:
                 try:
+                    if self._damage is not None and self._file.exists():
+                        self._damage.back_up()
+                    self._damage = None
                     write_private_json(self._file, [lists.to_json() for lists in self._remembered])
                 except OSError as error:
                     log.warning("failed to save private patterns; they last only until a restart", reason=str(error))
@@ -227,8 +235,9 @@ class Privacy:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
         readings, node_lists, upstream = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
+        problems += [str(self._damage)] if self._damage else []
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
-            problems.append(str(_other_proxy_problem()))
+            problems.append(str(self._upstream.distrust_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)
         go_private = lists_from_go_env({"GOPRIVATE": readings[0].get("GOPRIVATE", "")}).private
         return {
@@ -301,13 +310,6 @@ class Privacy:
         return replace(self._settings, **{key: getattr(go_lists, key) for key in self._from_go})
 
 
-def _other_proxy_problem() -> Problem:
-    return Problem(
-        "private modules are not requested from the node's upstream, because GOPROXY lists other proxies",
-        f"make the upstream in `{suggest('config')}` match GOPROXY, or set no_proxy to none if it may see them",
-    )
-
-
 class _Matcher:
     """A PathMatcher that evaluates the current rules on every call."""
 
@@ -315,17 +317,8 @@ class _Matcher:
         self.matches = matches
 
 
-def _read_saved_lists(file: Path) -> tuple[PrivateLists, ...]:
-    """Read the client lists saved by earlier runs. If the file is unreadable, treat every path as private."""
-    try:
-        with open_for_reading(file) as opened:
-            table = json.loads(opened.read(MAX_FILE_SIZE))
-        return tuple(map(PrivateLists.from_json, table))
-    except FileNotFoundError:
-        return ()
-    except (OSError, ValueError, TypeError, RecursionError) as error:
-        log.warning(
-            "cannot read saved private patterns; treating each module as private until a command requests it",
-            reason=str(error),
-        )
-        return (EVERYTHING,)
+def _read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:
+    """Return the client lists that earlier runs have saved. Raises BrokenFile."""
+    hint = "repair it and restart the node; meanwhile each module counts as private until a command requests it"
+    saved = read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda table: [*map(PrivateLists.from_json, table)], hint=hint)
+    return tuple(saved or ())

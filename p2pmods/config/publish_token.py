@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import secrets
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import UserError
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,9 +20,8 @@ MAX_FILE_SIZE: Final = 4 << 10
 def read_publish_token(data: Path) -> str | None:
     """Return the token, or None if there is none or the file is corrupt."""
     try:
-        with open_for_reading(data / FILE_NAME) as file:
-            token = json.loads(file.read(MAX_FILE_SIZE))["token"]
-    except (OSError, ValueError, KeyError, TypeError, RecursionError):
+        token = read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda table: table["token"])
+    except BrokenFile:
         return None
     return token if isinstance(token, str) and token else None
 

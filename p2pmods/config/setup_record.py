@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import UserError
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import read_json
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -42,19 +42,14 @@ class SetupRecord:
 
 
 def read_setup_record(data: Path) -> SetupRecord | None:
-    """Return the record, or None if setup was never run or was undone. Raises UserError if it is corrupt."""
-    path = data / FILE_NAME
-    try:
-        with open_for_reading(path) as file:
-            raw = file.read(MAX_FILE_SIZE + 1)
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except OSError as error:
-        raise UserError(f"cannot read {path}: {error.strerror}") from error
-    try:
-        return _from_json(json.loads(raw))
-    except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise UserError(f"{path} is damaged\nhint: restore GOPROXY with `go env -w`, then delete the file") from error
+    """Like `require_intact_record`, but a command that tolerates a broken record gets None."""
+    return read_or_tolerate(require_intact_record, data)
+
+
+def require_intact_record(data: Path) -> SetupRecord | None:
+    """Return the record, or None if setup was never run or was undone. Raises BrokenFile."""
+    hint = "restore GOPROXY with `go env -w`, then delete the file"
+    return read_json(data / FILE_NAME, MAX_FILE_SIZE, _from_json, hint=hint)
 
 
 def _from_json(table: dict[str, object]) -> SetupRecord:

@@ -7,21 +7,20 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import json
 import os
 import re
 import secrets
 import stat
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError
 from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import DamagedFile, Invalid, read_json
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
 FILE_NAME: Final = "tokens.json"
@@ -45,13 +44,13 @@ class Token:
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name):
-            raise ValueError("a name has 1 to 64 letters, digits and `._@-`, and starts with a letter or digit")
+            raise Invalid("a name has 1 to 64 letters, digits and `._@-`, and starts with a letter or digit")
         if self.name == API_TOKEN_NAME or self.name.startswith(PREFIX):
-            raise ValueError(f"a name must not be {API_TOKEN_NAME} or start with {PREFIX}")
+            raise Invalid(f"a name must not be {API_TOKEN_NAME} or start with {PREFIX}")
         if self.scope not in ("public", "private"):
-            raise ValueError(f"the scope of {self.name} must be public or private")
+            raise Invalid(f"the scope of {self.name} must be public or private")
         if not _SHA256.fullmatch(self.sha256) or not isinstance(self.created, int):
-            raise ValueError(f"the hash or the creation time of {self.name} is invalid")
+            raise Invalid(f"the hash or the creation time of {self.name} is invalid")
 
 
 def tokens_path(data: Path, configured: Path | None) -> Path:
@@ -69,47 +68,37 @@ def hash_secret(secret: str) -> str:
 
 
 def read_tokens(file: Path) -> list[Token]:
-    """Return the tokens in `file`, or none if it does not exist. Raises UserError if it is unreadable or damaged."""
-    try:
-        if not stat.S_ISREG(file.stat().st_mode):  # Opening a pipe would block.
-            raise OSError("not a regular file")
-        with open_for_reading(file) as opened:
-            return _parse(opened.read(MAX_FILE_SIZE + 1))
-    except FileNotFoundError:
-        return []
-    except OSError as error:
-        raise UserError(
-            f"cannot read {file}: {error.strerror or error}\nhint: make it a file that the node's user can read"
-        ) from error
-    except ValueError as error:
-        raise UserError(
-            f"{file} is damaged: {printable(str(error))}\n"
-            f"hint: restore it, or delete it and create new tokens with `{suggest('token create NAME')}`"
-        ) from error
+    """Return the tokens in `file`, or none if it does not exist. Raises BrokenFile."""
+    hint = f"no named token works until you repair it, or delete it and run `{suggest('token create NAME')}`"
+    return read_json(file, MAX_FILE_SIZE, _parse, hint=hint) or []
 
 
-def _parse(data: bytes) -> list[Token]:
-    if len(data) > MAX_FILE_SIZE:
-        raise ValueError(f"it is larger than {MAX_FILE_SIZE >> 20} MiB")
-    try:
-        entries = json.loads(data)["tokens"]
-        tokens = [Token(entry["name"], entry["scope"], entry["created"], entry["sha256"]) for entry in entries]
-    except (KeyError, TypeError, RecursionError) as error:
-        raise ValueError('expected "tokens", a list of objects with name, scope, created and sha256') from error
+def _parse(table: Any) -> list[Token]:
+    tokens = [Token(entry["name"], entry["scope"], entry["created"], entry["sha256"]) for entry in table["tokens"]]
     if not len(tokens) == len({token.name for token in tokens}) == len({token.sha256 for token in tokens}):
-        raise ValueError("it lists a token twice")
+        raise Invalid("it lists a token twice")
     return tokens
 
 
 @contextlib.contextmanager
-def editing_tokens(file: Path) -> Iterator[list[Token]]:
-    """Yield the tokens under a lock, and save the list atomically unless the block raises. Raises UserError."""
+def editing_tokens(file: Path, on_backup: Callable[[Path], None] | None = None) -> Iterator[list[Token]]:
+    """Yield the tokens under a lock, and save the list atomically unless the block raises. Raises UserError.
+
+    With `on_backup`, a damaged file is backed up and has no tokens. Its intact entries do not count, because the
+    damage may be an attempt to revoke one, such as a comment around it.
+    """
     import filelock
 
     target = file.resolve()  # Replacing a symbolic link would leave the tokens in its target valid.
     try:
         with filelock.FileLock(f"{target}.lock", timeout=LOCK_TIMEOUT, mode=0o600):
-            tokens = read_tokens(target)
+            try:
+                tokens = read_tokens(target)
+            except DamagedFile as damage:
+                if on_backup is None:
+                    raise
+                tokens = []
+                on_backup(damage.back_up())
             yield tokens
             _save(target, tokens)
     except OSError as error:  # This includes the lock's timeout.
@@ -121,11 +110,11 @@ def editing_tokens(file: Path) -> Iterator[list[Token]]:
 
 def _save(file: Path, tokens: list[Token]) -> None:
     """Replace the file. It keeps its owner and mode, so that the node can still read it after `sudo`."""
-    before = file.stat() if file.exists() else None
+    before = file.stat() if file.is_file() else None
     write_private_json(file, {"tokens": [asdict(token) for token in tokens]})
     if hasattr(os, "chown"):
         owner = before or file.parent.stat()
         with contextlib.suppress(PermissionError):
             os.chown(file, owner.st_uid, owner.st_gid)
     if before is not None:
-        file.chmod(stat.S_IMODE(before.st_mode))
+        file.chmod(stat.S_IMODE(before.st_mode) | stat.S_IRUSR)

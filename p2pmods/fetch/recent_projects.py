@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,9 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -130,10 +128,8 @@ def _is_directory(name: str) -> bool:
 
 def read_projects(data: Path) -> list[KnownProject]:
     """Return the saved projects, or an empty list if the file is missing or damaged."""
-    with suppress(OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError):
-        with open_for_reading(data / FILE_NAME) as opened:
-            saved = json.loads(opened.read(MAX_FILE_SIZE))
-        return list(map(_parse_project, saved))
+    with suppress(BrokenFile):
+        return read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda saved: list(map(_parse_project, saved))) or []
     return []
 
 

@@ -9,7 +9,6 @@ Each roster is saved in DATA/rosters, readable only by its owner. Times are Unix
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,7 +16,6 @@ import structlog
 
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.errors import describe_error
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import (
@@ -29,7 +27,7 @@ from p2pmods.protocol.membership.messages import (
     RosterEntry,
 )
 from p2pmods.store.datadir.fs import make_directories
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
@@ -143,22 +141,21 @@ def read_roster(data: Path, swarm: Swarm) -> Roster:
 
     A roster that was saved for another secret is ignored too, because it may list a member that has been revoked.
     """
-    path = roster_path(data, swarm.name)
+
+    def parse(saved: Any) -> Roster | None:
+        if saved["tag"] != swarm.discovery_tag:
+            return None
+        former = [
+            FormerSecret(Swarm(swarm.name, bytes.fromhex(entry["secret"])), int(entry["replaced_at"]))
+            for entry in saved["former"][-MAX_FORMER_SECRETS:]
+        ]
+        return Roster(swarm, dict(map(_parse_member, saved["members"][:MAX_ROSTER])), former)
+
     try:
-        with open_for_reading(path) as file:
-            saved = json.loads(file.read(MAX_FILE_SIZE))
-        if saved["tag"] == swarm.discovery_tag:
-            members = dict(map(_parse_member, saved["members"][:MAX_ROSTER]))
-            former = [
-                FormerSecret(Swarm(swarm.name, bytes.fromhex(entry["secret"])), int(entry["replaced_at"]))
-                for entry in saved["former"][-MAX_FORMER_SECRETS:]
-            ]
-            return Roster(swarm, members, former)
-    except FileNotFoundError:
-        pass
-    except (OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
-        log.warning("failed to read the team's roster; ignoring it", file=str(path), reason=describe_error(error))
-    return Roster(swarm)
+        return read_json(roster_path(data, swarm.name), MAX_FILE_SIZE, parse) or Roster(swarm)
+    except BrokenFile as error:
+        log.warning("failed to read the team's roster; ignoring it", reason=str(error))
+        return Roster(swarm)
 
 
 def _parse_member(saved: Any) -> tuple[str, Member]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
-from p2pmods.config.data_directory import NODE_FILE
+from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
@@ -52,26 +52,25 @@ def write_node_file(data: Path, content: NodeFile) -> None:
 
 
 def _write(data: Path, content: NodeFile) -> None:
-    table = {
-        "pid": os.getpid(),
-        "api": content.api,
-        "https": content.https,
-        "peer": content.peer,
-        "node_id": content.node_id,
-        "token": content.token,
-    }
-    fs.write_atomic(data / NODE_FILE, json.dumps({**table, "version": __version__}).encode(), is_synced=False)
+    table = {"pid": os.getpid(), **asdict(content), "version": __version__}
+    for name in (NODE_COPY, NODE_FILE):
+        fs.write_atomic(data / name, json.dumps(table).encode(), is_synced=False)
 
 
 def remove_node_file(data: Path) -> None:
     """Remove node.json from the data directory and from the fallback directory."""
-    fs.remove(data / NODE_FILE)
+    _remove(data)
     _remove_fallback(data)
+
+
+def _remove(directory: Path) -> None:
+    for name in (NODE_COPY, NODE_FILE):
+        fs.remove(directory / name)
 
 
 def _remove_fallback(data: Path) -> None:
     fallback = fs.fallback_directory(data)
     if fs.is_private_directory(fallback):
-        fs.remove(fallback / NODE_FILE)
+        _remove(fallback)
         with suppress(OSError):
             fallback.rmdir()

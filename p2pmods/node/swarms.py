@@ -46,6 +46,7 @@ from p2pmods.node.swarm_runner import (
 from p2pmods.policy.rules import Rules
 from p2pmods.store.datadir.fs import make_directories, remove_tree
 from p2pmods.suggested_commands import suggest
+from p2pmods.system.state_files import BrokenFile, DamagedFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -97,12 +98,12 @@ class Swarms:
         self._meshless_policy = SharingPolicy("", privacy, is_public=False)
         self._is_watching_metered = False
         self._privacy = privacy
+        self._damage: BrokenFile | None = None  # set while the saved memberships are unknown
         try:
             self._memberships = read_memberships(config)
-        except UserError as error:
+        except BrokenFile as error:
             # The file may say that the user has left the public swarm, or that some paths are private.
-            log.warning("failed to load teams; not joining them or the public swarm", reason=str(error))
-            self._memberships = Memberships(config.swarm, public_choice=False)
+            self._memberships, self._damage = Memberships(config.swarm, public_choice=False), error
         # Do this before any task starts, so that none can leak these paths.
         privacy.set_shared(SharedPaths.from_config(config, self._memberships.all_teams))
         self._runners: list[SwarmRunner] = []
@@ -202,6 +203,8 @@ class Swarms:
 
     async def start(self) -> None:
         """Start the meshes of all swarms."""
+        if self._damage is not None:
+            log.warning("failed to load teams; not joining them or the public swarm", reason=str(self._damage))
         if patterns := self._config.swarm.patterns:
             # The team's modules stay cached, so their paths must stay private if a later start lacks the setting.
             await trio.to_thread.run_sync(self._privacy.remember, [PrivateLists(no_sumdb=patterns)])
@@ -242,10 +245,17 @@ class Swarms:
     async def leave(self, name: str) -> bool:
         """Leave the public swarm, or leave a joined team and delete its secret. Raises UserError.
 
-        Returns False if the node was not in the public swarm, or had not joined the team by command.
+        Returns False if the node was not in the public swarm, or had not joined the team by command. If a damaged
+        file leaves the teams unknown, it leaves all of them, and the file is kept as a backup.
         """
         async with self.lock:
-            memberships = await self._load()
+            try:
+                memberships = await self._load()
+            except DamagedFile:
+                if name in (PUBLIC_SWARM.name, self._config.swarm.name):
+                    return False
+                await self._apply(self._memberships)
+                return True
             if name == PUBLIC_SWARM.name:
                 await self._apply(memberships.with_public(is_member=False))
                 return memberships.public
@@ -313,7 +323,13 @@ class Swarms:
     # Keeping the meshes in step with the memberships. The caller holds the lock.
 
     async def _load(self) -> Memberships:
-        return await trio.to_thread.run_sync(read_memberships, self._config)
+        """Return the saved memberships or, if the file has broken since it was read, those that it had."""
+        try:
+            return await trio.to_thread.run_sync(read_memberships, self._config)
+        except BrokenFile:
+            if self._damage is not None:
+                raise
+            return self._memberships
 
     async def _save(self, memberships: Memberships) -> None:
         """Write the memberships to disk, and update the private paths that the teams share. Raises UserError."""
@@ -321,7 +337,7 @@ class Swarms:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(memberships.write, self._config.data)
             await trio.to_thread.run_sync(self._privacy.set_shared, shared)
-        self._memberships = memberships
+        self._memberships, self._damage = memberships, None
         self.commands.problem = why_off = mesh_problem(self._config, memberships)
         self.problem = str(why_off) if why_off else None
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import stat
 import sys
 import time
 from contextlib import suppress
@@ -263,6 +264,33 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
             raise OSError(errno.EIO, "short write")
         view = view[written:]
         offset += written
+
+
+def fallback_directory(data: Path) -> Path:
+    """Return the directory to use when the disk of the data directory `data` is full.
+
+    It is specific to this user, and is in /dev/shm or the system's temporary directory. Check it with
+    `is_private_directory` before reading from it.
+    """
+    import hashlib  # Imported late, because they are slow to load.
+    import tempfile
+
+    user = os.getuid() if hasattr(os, "getuid") else "me"
+    name = hashlib.sha256(os.path.realpath(data).encode(errors="surrogateescape")).hexdigest()[:16]
+    shared = Path("/dev/shm")  # noqa: S108  # World-writable, so callers check the owner and mode.
+    root = shared if shared.is_dir() and os.access(shared, os.W_OK) else Path(tempfile.gettempdir())
+    return root / f"p2pmods-{user}-{name}"
+
+
+def is_private_directory(directory: Path) -> bool:
+    """Return whether `directory` is a real directory, not a link, that only this user can access."""
+    try:
+        status = os.lstat(directory)
+    except OSError:
+        return False
+    if sys.platform != "win32" and (status.st_uid != os.geteuid() or status.st_mode & 0o077):
+        return False
+    return stat.S_ISDIR(status.st_mode)
 
 
 def network_file_system_type(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str | None:

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import json
 import os
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 import pytest
+import trio
 
 from p2pmods.cli.app import app
 from p2pmods.cli.broken_files import TOLERANT_COMMANDS
+from p2pmods.config.joined_swarms import PrivateSwarm, read_joined_swarms
 from p2pmods.config.sources import user_config_file
 from tests.cli.runner import p2pmods_in_process as p2pmods
+from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from tests.world import World
 
 MISTAKES = ['colldown = "7d"', "cooldown = 7d", 'cooldown = "soon"', "need = 2", '[[deny]]\nmodul = "a.org"']
 
@@ -92,6 +98,49 @@ def test_a_pipe_in_place_of_the_file_does_not_block(home: Path) -> None:
     os.mkfifo(file)
     result = p2pmods("config")
     assert (result.status, "not a regular file" in result.err) == (0, True)
+
+
+@pytest.mark.parametrize("is_directory", [False, True])
+def test_revoking_a_token_in_a_damaged_file_revokes_all_and_keeps_a_backup(home: Path, is_directory: bool) -> None:
+    configure(home, "")
+    assert [p2pmods("token", "create", name).status for name in ("ci", "ann")] == [0, 0]
+    (file := home / "tokens").write_text(damaged := f"{file.read_text()},")
+    if is_directory:
+        file.unlink()
+        file.mkdir()
+    for command in ("token list", "token list --json", "status"):
+        result = p2pmods(*command.split())
+        assert (result.status, "tokens is damaged" in result.err + result.out) == (0, True)
+        assert '"ann"' not in result.out
+    assert "tokens is damaged" in p2pmods("doctor", "--json").out
+    result = p2pmods("token", "revoke", "ci")
+    assert (result.status, "tokens.damaged" in result.err) == (0, True)
+    assert json.loads(file.read_text()) == {"tokens": []}
+    assert (home / "tokens.damaged").is_dir() if is_directory else (home / "tokens.damaged").read_text() == damaged
+
+
+@pytest.mark.parametrize("name", ["setup.json", "swarms.json", "private.json"])
+def test_doctor_runs_its_checks_despite_a_damaged_state_file(home: Path, name: str) -> None:
+    configure(home, "")
+    (home / "moved").mkdir()
+    (home / "moved" / name).write_text("{")
+    assert "disk" in [check["name"] for check in json.loads(p2pmods("doctor", "--json").out)["checks"]]
+    assert "swarms" in json.loads(p2pmods("swarm", "list", "--json").out)
+
+
+async def test_a_running_node_is_found_and_keeps_its_teams_despite_damaged_files(world: World) -> None:
+    (data := world.directory / "node").mkdir(mode=0o700)
+    write_joined_swarms(data, [PrivateSwarm("office", bytes(32)), PrivateSwarm("lab", bytes([1] * 32))])
+    (data / "private.json").write_text("{")
+    async with world.node() as node:
+        assert "private.json is damaged" in (await node.status())["private"]["problems"][0]
+        await node.control("POST", "sessions", {"private": [{"private": "corp.example"}]})
+        for name in ("node.json", "swarms.json"):
+            (data / name).write_text("{")
+        result = await trio.to_thread.run_sync(partial(p2pmods, "swarm", "leave", "office", "--data", data))
+        assert (result.status, list(read_joined_swarms(data))) == (0, ["lab"]), result
+    assert [(data / f"{name}.json.damaged").read_text() for name in ("private", "swarms")] == ["{", "{"]
+    assert not list(data.glob("node.*"))
 
 
 @pytest.mark.parametrize("name", sorted(TOLERANT_COMMANDS))

@@ -19,7 +19,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.cli.client.control_api import NODE_FILE, RunningNode, find_node, read_node_file
+from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command
 from p2pmods.cli.client.port_holder import describe_process_on
@@ -27,6 +27,7 @@ from p2pmods.cli.commands.run import _project
 from p2pmods.cli.go.required_files import find_required_files
 from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
+from p2pmods.config.data_directory import NODE_FILE
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import find_go_files, read_sums

@@ -175,6 +175,53 @@ def test_on_macos_private_modules_use_the_node_if_it_can_read_the_environment_of
     assert ("GONOPROXY" in go.values) != is_hidden
 
 
+def test_undo_removes_the_node_from_an_invalid_goproxy(go: Go) -> None:
+    go.join_as_init_does(OFFICE)
+    go.file.write_text(f"{go.file.read_text()}GOPROXY={go.values['GOPROXY']}|ftp://proxy.example\n")
+    go.run("setup", "--undo")
+    assert (go.values["GOPROXY"], "GONOPROXY" in go.values) == ("ftp://proxy.example", False)
+
+
+def test_undo_works_while_go_env_rejects_another_setting(go: Go) -> None:
+    go.join_as_init_does(OFFICE)
+    go.file.write_text(f"{go.file.read_text()}GO111MODULE=maybe\n")
+    go.run("setup", "--undo")
+    assert go.values == {"GOPROXY": PROXY, "GO111MODULE": "maybe"}
+
+
+@pytest.mark.parametrize("name", ["setup.json", "go-private.json"])
+def test_undo_keeps_a_damaged_record_as_a_backup(go: Go, name: str) -> None:
+    go.join_as_init_does(OFFICE)
+    (go.data / name).write_text("{")
+    go.run("setup", "--undo")
+    assert ((go.data / f"{name}.damaged").read_text(), (go.data / name).exists()) == ("{", False)
+    go.run("uninstall", "--yes")
+    assert not go.data.exists()
+
+
+def test_leaving_with_a_damaged_list_of_teams_keeps_a_backup_and_all_private_patterns(go: Go) -> None:
+    go.join_as_init_does(OFFICE, LAB)
+    (file := go.data / "swarms.json").write_text(damaged := file.read_text()[:-1])
+    before = go.values
+    assert json.loads(go.run("swarm", "list", "--json")) == {"swarms": []}
+    go.run("swarm", "leave", "public")
+    assert file.read_text() == damaged
+    go.run("swarm", "leave", "office")
+    assert (go.data / "swarms.json.damaged").read_text() == damaged
+    assert (json.loads(file.read_text()), go.values) == ({"swarms": [], "public": False}, before)
+    go.run("setup")
+    assert go.values["GOPRIVATE"] == before["GOPRIVATE"]
+
+
+@pytest.mark.parametrize("line", ["swarm = lab", 'swarm = "lab"'])
+def test_leaving_keeps_the_patterns_of_a_team_that_a_broken_setting_may_name(go: Go, line: str) -> None:
+    go.join_as_init_does(OFFICE, LAB)
+    write_joined_swarms(go.data, [OFFICE])
+    (go.data / "config.toml").write_text(line)
+    go.run("swarm", "leave", "office")
+    assert "lab.example" in go.values["GOPRIVATE"]
+
+
 @pytest.mark.parametrize(
     ("goproxy", "gosumdb", "flags", "is_reported"),
     [

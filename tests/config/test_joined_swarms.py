@@ -227,7 +227,7 @@ def test_swarms_file_round_trips_and_is_private(tmp_path: Path) -> None:
 )
 def test_corrupt_swarms_file_is_reported_and_left_unchanged(tmp_path: Path, text: str) -> None:
     (tmp_path / "swarms.json").write_text(text)
-    with pytest.raises(UserError, match=r"swarms\.json is damaged\nhint: delete it"):
+    with pytest.raises(UserError, match=r"swarms\.json is damaged.*\nhint: delete it"):
         read_joined_swarms(tmp_path)
     assert (tmp_path / "swarms.json").read_text() == text
 

@@ -44,6 +44,18 @@ async def test_status_config_and_doctor_ask_for_a_restart_until_the_change_is_un
         assert (await node.control("GET", "status"))["config"]["restart_needed"] == []
 
 
+async def test_config_shows_the_upstream_that_is_in_effect(world: World, tmp_path: Path) -> None:
+    (env := tmp_path / "env").write_text("GOPROXY=http://127.0.0.1:8\n")
+    async with world.node(upstream=None, environ={"GOENV": str(env)}) as node:
+        env.write_text("GOPROXY=http://127.0.0.1:9\n")
+        for variable, is_different in (("", False), ("http://127.0.0.1:7", True)):
+            shell = {"GOENV": str(env), "GOPROXY": variable, "HOME": str(tmp_path)}
+            command = partial(p2pmods_in_process, "config", "--data", node.node.config.data, env=shell)
+            shown = (await trio.to_thread.run_sync(command)).out
+            [line] = [line for line in shown.splitlines() if line.startswith("upstream")]
+            assert ("http://127.0.0.1:9" in line, "but" in line) == (True, is_different), line
+
+
 def test_only_changes_that_a_restart_would_apply_are_listed(tmp_path: Path) -> None:
     file, env = tmp_path / "config.toml", tmp_path / "env"
     file.write_text('cooldown = "14d"\nseed = true')

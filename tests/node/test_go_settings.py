@@ -137,8 +137,26 @@ def test_no_proxy_ties_the_private_paths_to_the_upstream_for_which_it_was_set(ma
     machine.set_up(CORP)
     machine.start(no_proxy="none")
     machine.write(GOPROXY=PUBLIC)
-    assert machine.recipient() == CORP
+    for _ in range(2):
+        assert (machine.recipient(), machine.recipient(WIDGET.path)) == ("refused", PUBLIC)
+        assert "GOPROXY has changed" in machine.privacy.to_json()["problems"][0]
+        machine.start(no_proxy="none")
+    machine.write(GOPROXY=f"{CORP},direct")
+    assert machine.recipient() == f"{CORP},direct"
+    machine.start(no_proxy="none", upstream=PUBLIC)
+    assert machine.recipient() == PUBLIC
+
+
+def test_no_proxy_is_tied_to_the_first_upstream_without_a_setup(machine):
+    machine.write(GOPROXY=CORP)
     machine.start(no_proxy="none")
+    lists = [lists_from_go_env({"GOPRIVATE": "shell.example", "GONOPROXY": "none", "GOPROXY": CORP})]
+    machine.privacy.sessions = lambda: lists
+    assert machine.recipient("shell.example/x") == CORP
+    machine.write(GOPROXY=PUBLIC)
+    assert machine.recipient() == machine.recipient("shell.example/x") == "refused"
+    assert machine.recipient(WIDGET.path) == PUBLIC
+    machine.write(GOPROXY=CORP)
     assert machine.recipient() == CORP
 
 

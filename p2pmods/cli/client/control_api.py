@@ -16,11 +16,10 @@ from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import with_retry_hint
-from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
+from p2pmods.config.data_directory import read_node_json
 from p2pmods.errors import UserError, describe_error, printable_problem
 from p2pmods.gomod.server_url import parse_url
 from p2pmods.problems import NO_SUCH_SESSION
-from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, stream_regular
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -181,21 +180,12 @@ def read_node_file(data: Path) -> RunningNode | None:
 
     Return None if the file is missing or invalid. Raises UserError if it belongs to another user.
     """
-    fallback = fallback_directory(data)  # A node writes the file there when its disk is full.
-    directory = fallback if is_private_directory(fallback) and (fallback / NODE_FILE).is_file() else data
-    try:
-        with stream_regular(directory / NODE_FILE) as file:
-            fields = json.loads(file.read(MAX_NODE_FILE_SIZE))
-        peer = fields["peer"]
-        api = str(fields["api"]).rstrip("/")
-        return RunningNode(int(fields["pid"]), api, str(fields["token"]), peer and str(peer), str(fields["node_id"]))
-    except PermissionError as error:
-        raise UserError(
-            f"cannot read {data / NODE_FILE}: the node belongs to another user\n"
-            "hint: use your own data directory with `--data DIR`"
-        ) from error
-    except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError):
-        return None
+    return read_node_json(data, _parse_node)
+
+
+def _parse_node(fields: Any) -> RunningNode:
+    api, peer = str(fields["api"]).rstrip("/"), fields["peer"]
+    return RunningNode(int(fields["pid"]), api, str(fields["token"]), peer and str(peer), str(fields["node_id"]))
 
 
 def http_request(

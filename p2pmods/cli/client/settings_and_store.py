@@ -84,15 +84,27 @@ def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
     from p2pmods.cli.broken_files import tolerate_broken_files
     from p2pmods.config.sources import find_data_directory
 
-    tolerate_broken_files()
+    is_checking = tolerate_broken_files()
     data = find_data_directory({"data": flags.get("data")}, os.environ)
     point_hints_at(data)
+    if is_checking:
+        _check_tokens(flags)
     if version_check_pending.get():
         version_check_pending.set(False)
         from p2pmods.cli.client.version_check import warn_if_node_differs
 
         warn_if_node_differs(data)
     return data
+
+
+def _check_tokens(flags: Mapping[str, object]) -> None:
+    """Report a broken tokens file, which the command has no other reason to read."""
+    from p2pmods.config.broken_files import read_or_tolerate
+    from p2pmods.config.load import load_tokens_path
+    from p2pmods.config.tokens import read_tokens
+
+    with contextlib.suppress(UserError):  # The command itself reports an invalid setting.
+        read_or_tolerate(read_tokens, load_tokens_path({**flags, **inherited_flags(flags)}, os.environ))
 
 
 def point_hints_at(data: Path) -> None:

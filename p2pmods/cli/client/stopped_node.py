@@ -17,6 +17,7 @@ from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.settings_and_store import load_settings, opened_store
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.concurrency.supervision import Tasks, open_tasks
+from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.config.privacy import Privacy
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
@@ -121,7 +122,7 @@ class _DirectoryState:
     def swarms(self) -> SwarmControl:
         from p2pmods.node.swarms import StoppedSwarms
 
-        read_joined_swarms(self.data)  # A node tolerates a damaged file, but a command should report it.
+        read_or_tolerate(read_joined_swarms, self.data)  # A node would go on without it, but most commands must not.
         config = load_settings({"data": str(self.data)}, show_notices=False)
         return StoppedSwarms(config, Privacy(config, GoSettings(os.environ)), self.tasks)
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
-from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
+from p2pmods.config.data_directory import read_node_json
 from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import open_for_reading
 from p2pmods.version import installed_version, is_older
 
 if TYPE_CHECKING:
@@ -31,11 +29,9 @@ def warn_if_node_differs(data: Path) -> None:
 
 def other_running_version(data: Path) -> str | None:
     """Return the version in the node.json of `data` if it is not the installed one."""
-    with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):
-        if (data / NODE_FILE).is_file():
-            with open_for_reading(data / NODE_FILE) as file:
-                running = str(json.loads(file.read(MAX_NODE_FILE_SIZE)).get("version", "0.1.0"))
-            return None if running == installed_version() else running
+    with suppress(UserError):
+        running = read_node_json(data, lambda fields: str(fields.get("version", "0.1.0")))
+        return None if running is None or running == installed_version() else running
     return None
 
 

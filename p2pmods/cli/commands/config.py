@@ -34,7 +34,7 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     service = settings_for(data)
     config = load_settings(flags) if service is None else _service_config(service, flags)
     settings, swarms = config.to_json(), _swarms(config)
-    running = _running_config(data)
+    running, upstream = _running_config(data)
     if problem := restart_problem(running):
         warn(str(problem))
     if as_json:
@@ -48,6 +48,9 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     for key, entry in running["overrides"].items():
         if key in settings and entry["value"] != settings[key]["value"]:
             values[key].append((f"but {entry['value']} in the running node", printable(entry["origin"])))
+    # The node's own GOPROXY variable may differ from this shell's, and it does not follow one that leads back to it.
+    if upstream not in ([], [step.redacted for step in config.upstream]) and "upstream" not in running["overrides"]:
+        values["upstream"].append((f"but {','.join(dict.fromkeys(upstream))}", "in the running node"))
     for key in values.keys() & running["restart_needed"]:
         values[key] = [(value, f"{origin}; needs a restart") for value, origin in values[key]]
     rows = []
@@ -58,12 +61,12 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
         echo(printable(line, 2000))
 
 
-def _running_config(data: Path) -> ConfigReport:
-    """Return how the settings of the running node differ, if there is one and it responds."""
+def _running_config(data: Path) -> tuple[ConfigReport, list[str]]:
+    """Return how the settings of the running node differ, and its current upstream, if it responds."""
     with suppress(P2pmodsError):
-        if (node := find_node(data)) is not None and (report := node.get("status").get("config")) is not None:
-            return report
-    return {"restart_needed": [], "problem": None, "overrides": {}}
+        if (node := find_node(data)) is not None and "config" in (status := node.get("status")):
+            return status["config"], status["upstream"]["steps"]
+    return {"restart_needed": [], "problem": None, "overrides": {}}, []
 
 
 def _service_config(service: ServiceSettings, flags: Mapping[str, object]) -> Config:

@@ -175,6 +175,11 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
         echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
     else:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
+    kept = config.data / FILE_NAME
+    if state.damage is not None:
+        with contextlib.suppress(OSError):
+            kept = state.damage.back_up()
+            delete_setup_record(config.data)
     with Rollback() as rollback:
         apply(change, rollback, os.environ)
     if not everything:  # `uninstall` removes the service next.
@@ -182,10 +187,9 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
     _print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
     print_messages(describe_private_edits(change))
     if state.damage is not None:
-        with contextlib.suppress(OSError):
-            delete_setup_record(config.data)
-        echo(f"warning: {config.data / FILE_NAME} was damaged, so your GOPROXY from before the setup is unknown")
-        echo("hint: if it was not the one above, restore it with `go env -w GOPROXY=…`")
+        echo(f"warning: {FILE_NAME} was damaged, so your GOPROXY from before the setup is unknown")
+        where = "" if everything else f"; it may still be in {kept}"  # `uninstall` deletes the directory.
+        echo(f"hint: if it was not the one above, restore it with `go env -w GOPROXY=…`{where}")
     if change.added != state.added:
         with contextlib.suppress(UserError):  # The list of teams may be damaged.
             print_messages(_exposure_warnings(config.data))

@@ -16,7 +16,7 @@ from urllib.parse import quote
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
-from p2pmods.cli.go.editor import Stage, apply, read_added, read_state
+from p2pmods.cli.go.editor import ADDED_FILE, Stage, apply, read_added, read_state
 from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
 from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
@@ -24,7 +24,9 @@ from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.team_plan import exposure_lines, team_to_create, team_to_join
 from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, table
+from p2pmods.config.broken_files import is_tolerated, read_or_tolerate
 from p2pmods.config.joined_swarms import (
+    FILE_NAME,
     MAX_ADDRESSES,
     Memberships,
     PrivateSwarm,
@@ -245,6 +247,9 @@ def _is_member(directory: Path, name: str) -> bool:
 def _update_go_settings(directory: Path) -> None:
     """Make Go's settings follow the node's teams. A failure is only a warning, because the teams have changed."""
     teams = team_paths(directory)
+    if is_tolerated("config.toml", "service.json"):  # The `swarm` setting there may have a team with private paths.
+        echo(f"Go's settings are unchanged.\nhint: repair the file, then run `{suggest('init')}`")
+        return
     private = teams.private_patterns()
     if not (private or any(read_added(directory).values()) or strict_token(directory)) or not find_go(os.environ):
         return
@@ -324,6 +329,7 @@ def _swarm_reports(directory: Path) -> list[SwarmReport]:
 def show(data: Path | None, *, as_json: bool) -> None:
     """Print the swarms."""
     directory = data_directory(data)
+    read_or_tolerate(read_joined_swarms, directory)  # A running node would not notice that the file is broken.
     found = _swarm_reports(directory)
     if as_json:
         report: SwarmsReport = {"swarms": found}
@@ -378,17 +384,28 @@ def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
 def leave(name: str, data: Path | None) -> None:
     """Leave a team or the public swarm. Raises UserError if the node has not joined that team."""
     directory = data_directory(data)
+    saved = read_or_tolerate(read_joined_swarms, directory)
     if name == PUBLIC:
         _leave_public(directory)
         return
-    if name not in read_joined_swarms(directory):
+    # A node that was running before the file broke still knows its teams.
+    is_known = saved is not None or _is_member(directory, name)
+    with connect_to_node(directory) as node:
+        has_left = (saved is None or name in saved) and node.delete(f"swarms/{quote(name, safe='')}")["left"]
+    if not has_left:
         raise UserError(
             f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
             f"hint: list your teams with `{suggest('swarm list')}`; if this one comes from the `swarm` setting, "
             "change the setting instead"
         )
-    with connect_to_node(directory) as node:
-        node.delete(f"swarms/{name}")
+    if saved is None:
+        echo(f"Replaced {FILE_NAME}, and kept the broken file as a backup in {directory}.")
+    if not is_known:
+        # Any of these patterns may belong to another team, so no later change of teams may remove them.
+        (directory / ADDED_FILE).unlink(missing_ok=True)
+        echo(f"Left team {printable(name)} and any other team in that file. Their paths stay in GOPRIVATE.")
+        echo(f"hint: join the other teams again with `{suggest('swarm join INVITE')}`")
+        return
     echo(f"Left team {name} and deleted its secret.")
     _update_go_settings(directory)
     if _is_member(directory, name):

@@ -8,14 +8,15 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
-from p2pmods.cli.terminal.output import date, echo, echo_err, echo_json, table
+from p2pmods.cli.terminal.output import date, echo, echo_err, echo_json, table, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.load import load_tokens_path
 from p2pmods.config.tokens import MAX_TOKENS, Token, editing_tokens, hash_secret, new_secret, read_tokens
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import AuditLog
 from p2pmods.suggested_commands import suggest
+from p2pmods.system.state_files import DamagedFile
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -82,7 +83,13 @@ def create(name: str, data: Path | None, file: Path | None, *, is_private: bool,
 def show(data: Path | None, file: Path | None, *, as_json: bool) -> None:
     """List the tokens."""
     target = _Target.find(data, file)
-    tokens = read_tokens(target.file)
+    try:
+        tokens = read_tokens(target.file)
+    except DamagedFile as damage:
+        warn(str(damage))
+        if not as_json:
+            return
+        tokens = []
     if as_json:
         report: TokenListReport = {"file": str(target.file), "tokens": list(map(_report, tokens))}
         echo_json(report)
@@ -96,7 +103,11 @@ def show(data: Path | None, file: Path | None, *, as_json: bool) -> None:
 def revoke(name: str, data: Path | None, file: Path | None, *, as_json: bool) -> None:
     """Revoke the token with this name."""
     target = _Target.find(data, file)
-    token = next((token for token in read_tokens(target.file) if token.name == name), None)
+    try:
+        token = next((token for token in read_tokens(target.file) if token.name == name), None)
+    except DamagedFile as damage:
+        _revoke_all(name, target, damage, as_json=as_json)
+        return
     if token is None:
         raise UserError(
             f"cannot revoke {printable(name, 20)}: {target.file} has no token with that name\n"
@@ -109,6 +120,23 @@ def revoke(name: str, data: Path | None, file: Path | None, *, as_json: bool) ->
         echo_json(_report(token))
     else:
         echo(f"Revoked the token {name}. Nodes that read {target.file} reject it within a second.")
+
+
+def _revoke_all(name: str, target: _Target, damage: DamagedFile, *, as_json: bool) -> None:
+    """Replace a damaged file, in which no token works, so that repairing it cannot bring back this one unnoticed."""
+
+    def explain(backup: Path) -> None:
+        warn(
+            f"{problem_of(damage).text}, so all its tokens are revoked\n"
+            f"hint: to keep the others, repair {backup}, delete {printable(name, 64)} from it and move it back"
+        )
+
+    with editing_tokens(target.file, explain) as tokens:
+        tokens[:] = [other for other in tokens if other.name != name]  # It may have been repaired meanwhile.
+    if as_json:
+        echo_json({"name": name, "scope": None, "created": None})
+    else:
+        echo(f"Revoked the token {printable(name, 64)}.")
 
 
 def _report(token: Token) -> TokenReport:

@@ -28,6 +28,7 @@ from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
+from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
 from p2pmods.config.load import may_serve_remote
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
@@ -37,7 +38,7 @@ from p2pmods.httpd.certificate import format_time
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
-from p2pmods.node import NODE_FILE, run_node
+from p2pmods.node import run_node
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import rename, unlink
@@ -206,6 +207,8 @@ async def _wait_unused(config: Config) -> None:
         # Poll, because there is no event to wait for.
         while await trio.to_thread.run_sync(is_leased, config.data):  # noqa: ASYNC110
             await trio.sleep(LEASE_POLL_INTERVAL)
+        with contextlib.suppress(OSError):
+            unlink(config.data / NODE_COPY)
         with contextlib.suppress(OSError):
             rename(node_file, hidden)
         if not await trio.to_thread.run_sync(is_leased, config.data):

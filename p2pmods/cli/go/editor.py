@@ -13,23 +13,25 @@ patterns that were added for teams.
 
 from __future__ import annotations
 
-import json
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.config import setup_record
+from p2pmods.config.broken_files import read_or_tolerate, tolerate
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
 from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
-from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, parse_env_file
+from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, env_file, parse_env_file
 from p2pmods.gomod.goproxy import redact_goproxy
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -56,7 +58,7 @@ class GoState:
     saved: Mapping[str, str]
     added: Mapping[str, list[str]]
     record: SetupRecord | None
-    damage: UserError | None = None
+    damage: BrokenFile | None = None
 
     @property
     def setup(self) -> SetupRecord | None:
@@ -125,7 +127,7 @@ def read_state(data: Path, environ: Mapping[str, str]) -> GoState:
     go = find_go(environ)
     if go is None:
         raise UserError("cannot find the `go` command\nhint: install Go, or add it to PATH")
-    values = read_go_env(go, ["GOPROXY", "GOENV"], environ)
+    values = _go_env(go, environ)
     if values.get("GOENV", "") in ("", "off"):
         raise UserError(
             "cannot change Go's settings: GOENV is off\n"
@@ -133,13 +135,22 @@ def read_state(data: Path, environ: Mapping[str, str]) -> GoState:
         )
     record, damage = None, None
     try:
-        record = setup_record.read_setup_record(data)
-    except UserError as error:
+        record = setup_record.require_intact_record(data)
+    except BrokenFile as error:
         damage = error
     file, settings = Path(values["GOENV"]), saved_settings(environ)
     saved = {name: settings.get(name) for name in GO_NAMES}
     goproxy = values.get("GOPROXY", "")
     return GoState(data, go, file, goproxy, read_env_file(file), saved, read_added(data), record, damage)
+
+
+def _go_env(go: Path, environ: Mapping[str, str]) -> Mapping[str, str]:
+    """Return GOPROXY and GOENV. After an invalid setting such as GO111MODULE, `go env` works only with -w and -u."""
+    try:
+        return read_go_env(go, ["GOPROXY", "GOENV"], environ)
+    except UserError as error:
+        tolerate(file := env_file(environ), error)
+        return {"GOPROXY": GoSettings(environ).get("GOPROXY"), "GOENV": str(file or "")}
 
 
 def saved_settings(environ: Mapping[str, str]) -> GoSettings:
@@ -160,12 +171,18 @@ def read_env_file(path: Path) -> dict[str, str]:
 
 def read_added(data: Path) -> dict[str, list[str]]:
     """Return the patterns that were added to each private list. A missing or damaged record has none."""
-    try:
-        with open_for_reading(data / ADDED_FILE) as file:
-            record = json.loads(file.read(MAX_ENV_FILE_SIZE))
-        return {name: [str(pattern) for pattern in record.get(name, [])] for name in GO_NAMES}
-    except (OSError, ValueError, TypeError, AttributeError, RecursionError):
-        return {name: [] for name in GO_NAMES}
+    with suppress(BrokenFile):
+        return read_or_tolerate(_require_added, data) or _parse_added({})
+    return _parse_added({})
+
+
+def _require_added(data: Path) -> dict[str, list[str]]:
+    hint = "delete it, and remove the patterns of former teams from GOPRIVATE yourself"
+    return read_json(data / ADDED_FILE, MAX_ENV_FILE_SIZE, _parse_added, hint=hint) or _parse_added({})
+
+
+def _parse_added(record: Mapping[str, list[object]]) -> dict[str, list[str]]:
+    return {name: [str(pattern) for pattern in record.get(name, [])] for name in GO_NAMES}
 
 
 def plan(state: GoState, wanted: Wanted) -> Change:
@@ -214,6 +231,11 @@ def apply(change: Change, rollback: Rollback, environ: Mapping[str, str]) -> Non
     if change.is_empty and change.added == state.added:
         return
     try:
+        try:
+            _require_added(data)
+        except BrokenFile as broken:
+            broken.back_up()
+            broken.path.unlink(missing_ok=True)
         rollback.keep_go_file(state.env_file, records=[data / setup_record.FILE_NAME, data / ADDED_FILE])
         # The records must cover every edit that has been made, even if this process is killed.
         if change.record is not None and change.record != state.record:
@@ -244,7 +266,7 @@ def _working_go(go: Path, environ: Mapping[str, str]) -> Path:
 
 
 def _check_goproxy(go: Path, value: str, environ: Mapping[str, str]) -> None:
-    current = read_go_env(go, ["GOPROXY"], {**environ, "GOPROXY": ""}).get("GOPROXY", "")
+    current = _go_env(go, {**environ, "GOPROXY": ""}).get("GOPROXY", "")
     if current != value:
         raise UserError(
             f"cannot set GOPROXY: `go env GOPROXY` still reports {redact_goproxy(current)}\n"

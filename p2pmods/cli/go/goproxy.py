@@ -90,7 +90,13 @@ def plan_removal(config: Config, state: GoState, *, everything: bool) -> Change:
     if state.setup is not None:
         goproxy = state.setup.before
     else:
-        goproxy = _without_node(state.file.get("GOPROXY"), _own_addresses(config, state))
+        goproxy, addresses = state.file.get("GOPROXY"), _own_addresses(config, state)
+        try:
+            goproxy = _without_node(goproxy, addresses)
+        except UserError:  # The invalid entries are the user's, so they stay as they are.
+            entries = re.findall("[^,|]*[,|]?", goproxy or "")
+            others = [entry for entry in entries if not addresses.matches(entry.strip(" \t,|"))]
+            goproxy = "".join(others) or None
     kept = NO_PATTERNS if everything or state.record is None else Patterns(state.record.team_patterns)
     return plan(state, Wanted(goproxy, None, kept=kept))
 

@@ -6,7 +6,6 @@ path of that file.
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from contextlib import suppress
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.cli.service.environment import STALE_VARIABLES, environment_to_save, with_saved, without_settings
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
 from p2pmods.cli.service.restarter import ARGUMENTS, StartRecord
+from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.settings import BY_KEY, PREFIX
@@ -24,7 +24,7 @@ from p2pmods.config.sources import from_environment, from_flags, parse_raw_value
 from p2pmods.config.values import Address
 from p2pmods.errors import StoreError, UserError, printable
 from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import read_json
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -139,25 +139,20 @@ def remove_settings() -> None:
 
 
 def read_settings(path: Path) -> ServiceSettings | None:
-    """Return the settings in `path`, or None if it does not exist. Raises UserError if they cannot be read."""
-    try:
-        with open_for_reading(path) as file:
-            fields = json.loads(file.read(MAX_FILE_SIZE))
-        socket = fields.get("socket")
-        settings = ServiceSettings(
-            {key: value for key, value in fields["flags"].items() if key in BY_KEY},
-            # An earlier release saved the stale variables too.
-            {str(name): str(text) for name, text in fields["environ"].items() if name not in STALE_VARIABLES},
-            None if socket is None else Address(str(socket["host"]), int(socket["port"])),
-            fields.get("background") is True,
-        )
-        settings.data  # noqa: B018 - raises KeyError if `data` is missing
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise UserError(f"cannot read {path}: {error.strerror}") from error
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
-        raise UserError(f"{path} is damaged\nhint: run `{suggest('service install')}` again") from error
+    """Return the settings in `path`, or None if it does not exist. Raises BrokenFile."""
+    return read_json(path, MAX_FILE_SIZE, _from_json, hint=f"run `{suggest('service install')}` again")
+
+
+def _from_json(fields: Any) -> ServiceSettings:
+    socket = fields.get("socket")
+    settings = ServiceSettings(
+        {key: value for key, value in fields["flags"].items() if key in BY_KEY},
+        # An earlier release saved the stale variables too.
+        {str(name): str(text) for name, text in fields["environ"].items() if name not in STALE_VARIABLES},
+        None if socket is None else Address(str(socket["host"]), int(socket["port"])),
+        fields.get("background") is True,
+    )
+    settings.data  # noqa: B018 - raises KeyError if `data` is missing
     return settings
 
 
@@ -166,10 +161,9 @@ def saved_settings() -> ServiceSettings | None:
 
     Damaged settings count as none, so that they block neither a reinstall nor a removal.
     """
-    try:
-        return read_settings(settings_file())
-    except UserError:
-        return None
+    with suppress(UserError):
+        return read_or_tolerate(read_settings, settings_file())
+    return None
 
 
 def settings_for(data: Path) -> ServiceSettings | None:

@@ -6,17 +6,16 @@ Every disk operation of a commit goes through this module, so that tests can inj
 from __future__ import annotations
 
 import errno
-import hashlib
 import os
 import shutil
 import stat
-import sys
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from p2pmods.errors import StoreError, printable
+from p2pmods.system.files import fallback_directory as fallback_directory
+from p2pmods.system.files import is_private_directory as is_private_directory
 from p2pmods.system.files import open_file
 from p2pmods.system.files import pread as pread
 from p2pmods.system.files import pwrite as pwrite
@@ -144,30 +143,6 @@ def read_chunks(descriptor: int) -> Iterator[bytes]:
     while part := pread(descriptor, offset, CHUNK_SIZE):
         offset += len(part)
         yield part
-
-
-def fallback_directory(data: Path) -> Path:
-    """Return the directory to use when the disk of the data directory `data` is full.
-
-    It is specific to this user, and is in /dev/shm or the system's temporary directory. Check it with
-    `is_private_directory` before reading from it.
-    """
-    user = os.getuid() if hasattr(os, "getuid") else "me"
-    name = hashlib.sha256(os.path.realpath(data).encode(errors="surrogateescape")).hexdigest()[:16]
-    shared = Path("/dev/shm")  # noqa: S108  # World-writable, so callers check the owner and mode.
-    root = shared if shared.is_dir() and os.access(shared, os.W_OK) else Path(tempfile.gettempdir())
-    return root / f"p2pmods-{user}-{name}"
-
-
-def is_private_directory(directory: Path) -> bool:
-    """Return whether `directory` is a real directory, not a link, that only this user can access."""
-    try:
-        status = os.lstat(directory)
-    except OSError:
-        return False
-    if sys.platform != "win32" and (status.st_uid != os.geteuid() or status.st_mode & 0o077):
-        return False
-    return stat.S_ISDIR(status.st_mode)
 
 
 def remove(path: Path) -> bool:

@@ -5,7 +5,6 @@ An existing directory on a read-only or full disk is accepted and locked, becaus
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
@@ -16,12 +15,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
 
-from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE, ensure_directory, hide_from_git
-from p2pmods.errors import StoreError, StoreInUse, printable
+from p2pmods.config.data_directory import ensure_directory, hide_from_git, read_node_json
+from p2pmods.errors import StoreError, StoreInUse, UserError, printable
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.suggested_commands import command_line
-from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -131,7 +129,8 @@ _KNOWN_NAMES: Final = re.compile(
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
     r"|service\.(log|starts)"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
-    r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
+    r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
+    r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
     r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"
 )
 # Names that file managers, file systems and editors of config.toml leave in any directory.
@@ -243,19 +242,12 @@ def lock(layout: Layout) -> Lock:
 
 
 def _describe_owner(layout: Layout) -> str:
-    for read in (_read_lock_pid, _read_node_pid):
-        with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
-            return f"p2pmods process {read(layout)}"
+    with suppress(OSError, ValueError):
+        return f"p2pmods process {int((layout.data / _PID_FILE).read_bytes()[:20])}"
+    with suppress(UserError):
+        if pid := read_node_json(layout.data, lambda fields: int(fields["pid"])):
+            return f"p2pmods process {pid}"
     return "another p2pmods process"
-
-
-def _read_lock_pid(layout: Layout) -> int:
-    return int((layout.data / _PID_FILE).read_bytes()[:20])
-
-
-def _read_node_pid(layout: Layout) -> int:
-    with open_for_reading(layout.data / NODE_FILE) as stream:
-        return int(json.loads(stream.read(MAX_NODE_FILE_SIZE))["pid"])
 
 
 def reason_not_to_delete(data: Path) -> str | None:

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -41,17 +40,9 @@ class SeedFile:
     def read(self) -> tuple[int, list[Entry]]:
         """Return the number of copied files and the queue, or `(0, [])` if the file is missing or corrupt."""
         try:
-            with open_for_reading(self.path) as file:
-                document = json.loads(file.read(MAX_FILE_SIZE + 1))
-            return _parse_count(document["copied"]), [_parse_entry(item) for item in document["waiting"]]
-        except FileNotFoundError:
-            return 0, []
-        except (OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError) as error:
-            log.warning(
-                "failed to read the seed's copy queue; starting with an empty one",
-                file=str(self.path),
-                reason=str(error),
-            )
+            return read_json(self.path, MAX_FILE_SIZE, _parse) or (0, [])
+        except BrokenFile as error:
+            log.warning("failed to read the seed's copy queue; starting with an empty one", reason=str(error))
             return 0, []
 
     def write(self, copied: int, waiting: Iterable[Entry]) -> None:
@@ -64,10 +55,10 @@ class SeedFile:
             raise fs.store_error("write", self.path, error) from error
 
 
-def _parse_count(value: Any) -> int:
-    if not isinstance(value, int) or value < 0:
+def _parse(document: Any) -> tuple[int, list[Entry]]:
+    if not isinstance(copied := document["copied"], int) or copied < 0:
         raise ValueError("invalid count")
-    return value
+    return copied, [_parse_entry(item) for item in document["waiting"]]
 
 
 def _parse_entry(item: Any) -> Entry:

@@ -31,7 +31,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.errors import MalformedData, StoreError, SumdbSecurityError, printable
@@ -43,6 +43,7 @@ from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
 from p2pmods.sumdb.tlog import HASH_SIZE, TreeHead, open_head
 from p2pmods.system.files import sync_directory, write_atomic
+from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -266,13 +267,13 @@ class SumdbFiles(SumdbDirectory):
 
     def load_alarm(self) -> DatabaseAlarm | None:
         """Return why the database is frozen, or None if it is not. A corrupt `frozen.json` also counts as frozen."""
-        path = self._private / FROZEN_FILE
-        if not path.exists():
-            return None
         try:
-            data: dict[str, Any] = json.loads(path.read_bytes())
-            return DatabaseAlarm(str(data["reason"]), float(data["at"]), tuple(map(str, data["evidence"])))
-        except (OSError, ValueError, KeyError, TypeError):
+            return read_json(
+                self._private / FROZEN_FILE,
+                MAX_HEADS_FILE_SIZE,
+                lambda data: DatabaseAlarm(str(data["reason"]), float(data["at"]), tuple(map(str, data["evidence"]))),
+            )
+        except BrokenFile:
             return DatabaseAlarm("frozen by an earlier alarm whose details cannot be read", 0.0, ())
 
     def freeze(self, error: SumdbSecurityError, tiles: Mapping[Tile, bytes]) -> DatabaseAlarm:
