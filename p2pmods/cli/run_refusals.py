@@ -113,7 +113,7 @@ class RefusalGuard:
         if fetched := [item for module, item in refused.items() if module in downloaded]:
             return _lines("the command has bypassed the node and downloaded", fetched), True
         cached = [item for module, item in refused.items() if self._cache.supplies(project, module)]
-        return _lines("warning: Go's module cache has", cached, " that this project requires"), False
+        return _lines("warning: Go's module cache has", cached, " that this project requires", style=str), False
 
     def _imported(self, program: str, modules: list[ModuleVersion]) -> list[ModuleVersion]:
         """Return those of `modules` that the command's packages import. A project may require others too."""
@@ -183,13 +183,13 @@ def _named_versions(go: GoCommand) -> Iterator[tuple[ModuleVersion, str]]:
                 yield ModuleVersion(path, version), package[len(path) + 1 :]
 
 
-def _lines(start: str, refused: list[RefusedVersion], end: str = "") -> list[str]:
+def _lines(start: str, refused: list[RefusedVersion], end: str = "", style: type[str] = FailureLine) -> list[str]:
     if not refused:
         return []
     shown = refused[:MAX_SHOWN]
     title = f"p2pmods: {start} {plural(len(refused), 'refused version')}{end}:"
     return [
-        title if start.startswith("warning") else FailureLine(title),
+        style(title),
         *(f"  {printable(item['reason'], 1000)}" for item in shown),
         *dict.fromkeys(f"hint: {printable(item['advice'], 500)}" for item in shown),
     ]
