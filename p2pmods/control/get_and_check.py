@@ -123,39 +123,12 @@ class FileCommands:
         Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
         file's hash in the client's go.sum. `toolchain` is only copied into the report.
         """
-        here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, items, listed_h1)
-        wanted = [key for _, key in missing if key is not None]
-        refused = await trio.to_thread.run_sync(refusals, self._local_files, wanted)
-        wanted = [key for key in wanted if key not in refused]  # It does not matter which peers have these.
+        report, wanted = await trio.to_thread.run_sync(locate_locally, self._local_files, items, listed_h1)
         found = await self._mesh_commands.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
         found |= await self._mesh_commands.locate_by_hash(hashes)
-        peer, nowhere = await trio.to_thread.run_sync(_split_by_holders, missing, found)
-        return {
-            "here": here,
-            "peer": peer,
-            "nowhere": nowhere,
-            "denied": describe_refusals(refused),
-            "toolchain": toolchain,
-        }
-
-
-def refusals(local_files: LocalFiles, keys: Iterable[FileKey]) -> dict[FileKey, Mark]:
-    """Return those of `keys` that are refused, each with the reason."""
-    return {key: mark for key in keys if (mark := local_files.refusal(key)) is not None}
-
-
-def describe_refusals(refused: Mapping[FileKey, Mark]) -> list[DeniedVersion]:
-    """Return `denied` of `check --json`."""
-    return [
-        {
-            "module": mark.module.path,
-            "version": mark.module.version,
-            "state": mark.state.value,
-            "reason": mark.reason if mark.state is MarkState.DENIED else str(mark),
-        }
-        for mark in dict.fromkeys(refused.values())
-    ]
+        peer, nowhere = await trio.to_thread.run_sync(_split_by_holders, report["nowhere"], found)
+        return {**report, "peer": peer, "nowhere": nowhere, "toolchain": toolchain}
 
 
 def _fetch_result(stored: StoredFile) -> FetchResult:
@@ -164,29 +137,36 @@ def _fetch_result(stored: StoredFile) -> FetchResult:
     return FetchResult(stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, None, None)
 
 
-def split_by_cached(
+def locate_locally(
     local_files: LocalFiles, items: Sequence[Any], listed_h1: Callable[[FileKey], str | None]
-) -> tuple[list[Any], list[tuple[Any, FileKey | None]]]:
-    """Split `items` into the cached files and the others, each paired with its key or None if it is invalid.
+) -> tuple[LocationsReport, list[FileKey]]:
+    """Return what `FileCommands.locate` would without peers, and the missing files that are not refused.
 
     Blocks for a time proportional to the number of items.
     """
     named = [(item, parse_file_key(item)) for item in items]
     held = local_files.filter_held([key for _, key in named if key is not None], listed_h1)
-    return [item for item, key in named if key in held], [pair for pair in named if pair[1] not in held]
+    refusals = {key: local_files.refusal(key) for _, key in named if key is not None and key not in held}
+    report: LocationsReport = {
+        "here": [item for item, key in named if key in held],
+        "peer": [],
+        "nowhere": [item for item, key in named if key not in held],
+        "denied": [_describe(mark) for mark in dict.fromkeys(refusals.values()) if mark is not None],
+        "toolchain": None,
+    }
+    return report, [key for key, mark in refusals.items() if mark is None]
 
 
-def _split_by_holders(
-    missing: list[tuple[Any, FileKey | None]], found: dict[FileKey, list[str]]
-) -> tuple[list[Any], list[Any]]:
+def _describe(mark: Mark) -> DeniedVersion:
+    reason = mark.reason if mark.state is MarkState.DENIED else str(mark)
+    return {"module": mark.module.path, "version": mark.module.version, "state": mark.state.value, "reason": reason}
+
+
+def _split_by_holders(missing: list[Any], found: dict[FileKey, list[str]]) -> tuple[list[Any], list[Any]]:
     """Split `missing` into the files that peers have, each with those peers' IDs, and the files that nobody has."""
-    peer, nowhere = [], []
-    for item, key in missing:
-        if key is not None and key in found:
-            peer.append([*item, found[key]])
-        else:
-            nowhere.append(item)
-    return peer, nowhere
+    named = [(item, parse_file_key(item)) for item in missing]
+    peer = [[*item, found[key]] for item, key in named if key in found]
+    return peer, [item for item, key in named if key not in found]
 
 
 def parse_file_key(item: object) -> FileKey | None:

@@ -135,6 +135,7 @@ class NodeCommands(StoreCommands):
     async def published_paths(self, private_paths: PathMatcher) -> list[str]:
         """Return the private module paths with a version published on this node, which may exist nowhere else."""
         try:
-            return list(filter(private_paths.matches, await trio.to_thread.run_sync(self.store.published_paths)))
+            published = await trio.to_thread.run_sync(self.store.file_rows.published_paths)
+            return list(filter(private_paths.matches, published))
         except StoreError:
             return []

@@ -107,7 +107,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     ]
     refusals: list[RefusalReport] = [
         {"name": r.key.kind.value, "source": source_report(r.source), "reason": r.reason}
-        for r in store.refusals(module)
+        for r in store.side_tables.refusals(module)
     ]
     marks: list[MarkReport] = [
         {"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)
@@ -115,7 +115,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
     related = [a for a in open_alarms if alarm_kind(a.id).concerns_module(alarm_subject(a.id), module)]
     alarms = list(map(alarm_json, related))
-    given: list[UploadReport] = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
+    given: list[UploadReport] = [{"to": node, "at": at} for node, at in store.audit.receivers(module).items()]
     if not (files or pinned or refusals or marks or alarms or cooldown or given):
         return None
     return {
@@ -179,7 +179,7 @@ def private_files(
 def refused_report(store: Store) -> RefusedReport:
     """Return the blocked versions and the rejected downloads of all modules, newest first. Blocks."""
     marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_LISTED]
-    refusals = store.all_refusals()[: -MAX_LISTED - 1 : -1]
+    refusals = store.side_tables.all_refusals()[: -MAX_LISTED - 1 : -1]
     return {
         "withdrawn": [
             {"module": mark.module.path, "version": mark.module.version, "state": mark.state.value, "at": mark.at}
@@ -214,7 +214,7 @@ def _file(store: Store, stored: StoredFile) -> FileReport:
         "name": stored.key.kind.value,
         "sha256": stored.sha256,
         **stored.to_json(),
-        "source": source_report(replace(stored.source, delta=store.delta_of(stored))),
+        "source": source_report(replace(stored.source, delta=store.file_rows.delta(stored))),
         "proven": stored.proven,
     }
 

@@ -233,12 +233,12 @@ class VersionLists:
 
     def _save(self, path: str, query_key: str, response: SavedResponse, newest: list[str]) -> None:
         """Save a response. Blocks, for a long time if the module has many versions and its list file is rewritten."""
-        self._store.save_response(path, query_key, response)
+        self._store.upstream_lists.save_response(path, query_key, response)
         self._store.record_versions(path, newest)
 
     def _load(self, path: str, query_key: str) -> SavedResponse | None:
         try:
-            return self._store.load_response(path, query_key)
+            return self._store.upstream_lists.load_response(path, query_key)
         except StoreError as error:
             log.warning("failed to read a cached version query", of=_name(path, query_key), error=str(error))
             return None
@@ -424,7 +424,7 @@ class VersionLists:
         kinds = self._local_files.kinds_by_version(path)
         cached = complete_versions(path, kinds)
         # A version counts as known even if only its go.mod is cached, because a build may already require it.
-        highest_seen = self._store.highest_version(path)
+        highest_seen = self._store.upstream_lists.highest(path)
         seen = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}
         denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
         versions = {*cached, *peer_versions}.difference(hidden, denied)
@@ -436,7 +436,7 @@ class VersionLists:
         self, path: str, query_key: str, held: Collection[str], tried: list[SourceError]
     ) -> VersionResponse:
         """Answer a query with the version that it last resolved to, if that version can be delivered."""
-        saved = self._store.load_response(path, query_key)
+        saved = self._store.upstream_lists.load_response(path, query_key)
         if saved is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         version = parse_info(saved.body).version

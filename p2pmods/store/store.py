@@ -46,7 +46,6 @@ from p2pmods.store.types import (
     FileTraffic,
     RefusedFile,
     RemoveReport,
-    SavedResponse,
     StoredFile,
     StoredZip,
     Usage,
@@ -60,10 +59,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.policy.marks import Marks
     from p2pmods.policy.rules import Rules
     from p2pmods.store.datadir.lifecycle import Lock
-    from p2pmods.store.index.audit import AuditLog
     from p2pmods.store.limits import StoreLimits
     from p2pmods.trust.evidence import Evidence, Source
     from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile
@@ -121,7 +118,7 @@ class Store:
 
     def __init__(self, core: StoreCore, lock: Lock) -> None:
         self._core = core
-        self.policy: Marks = core.marks  # the marks and rules, which decide whether a version may be used
+        self.policy = core.marks  # the marks and rules, which decide whether a version may be used
         self.refusal = core.marks.refusal
         self.check_allowed = core.marks.check
         self.marks = core.marks.lookup
@@ -130,7 +127,10 @@ class Store:
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self.bucket_queue = BucketQueue(core.database)
-        self.file_rows = core.rows  # for queries; writes go through this class
+        self.file_rows = core.rows  # for queries; files are added and removed through this class
+        self.side_tables = core.side_tables  # likewise for queries
+        self.upstream_lists = core.upstream_lists
+        self.audit = core.audit  # for events that do not change the store
         self._requested: dict[FileKey, float] = {}  # request times that are not in the index yet
         self._flushed_at = core.clock()
         # Cached counts. Each tuple starts with the value of `Database.writes` at the time of counting.
@@ -151,7 +151,6 @@ class Store:
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
         self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
         self.savings = Savings(core.counters)
-        self.delta_of = core.rows.delta
         self.manifests = ManifestFiles(core.layout)
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
@@ -373,10 +372,6 @@ class Store:
             yield page
             page = self._core.rows.page(page[-1].key, self.limits.page_size)
 
-    def published_paths(self) -> list[str]:
-        """Return the module paths that have a version published on this node. Blocks. Raises StoreError."""
-        return self._core.rows.published_paths()
-
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """Return the versions of `path` whose trusted zips were published or imported. Blocks. Raises StoreError.
 
@@ -457,29 +452,11 @@ class Store:
         with suppress(StoreError):
             self._core.side_tables.add_refusal(RefusedFile(key, source, reason))
 
-    def refusals(self, module: ModuleVersion) -> list[RefusedFile]:
-        return self._core.side_tables.refusals(module)
-
-    def all_refusals(self) -> list[RefusedFile]:
-        """Return the refusals of all modules, oldest first. Blocks."""
-        return self._core.side_tables.all_refusals()
-
-    @property
-    def audit(self) -> AuditLog:
-        """The audit log, for events that do not change the store."""
-        return self._core.audit
-
     def log_upload(self, key: FileKey, node: str) -> None:
         """Record in the audit log, once, that a private file was uploaded in whole or in part to `node`."""
         if (key, node) not in self._logged_uploads:
             self._logged_uploads[key, node] = None
             self._core.audit.uploaded(key, node)
-
-    def receivers(self, module: ModuleVersion) -> dict[str, float]:
-        """Return the nodes that received private files of `module`, each with the time of the first upload.
-        Blocks.
-        """
-        return self._core.audit.receivers(module)
 
     # Eviction and withdrawal
 
@@ -561,28 +538,14 @@ class Store:
         """Remove a mark that `withdraw` set. Blocks briefly. Raises StoreError."""
         self._withdrawer.lift(mark.module, mark.state)
 
-    # Saved upstream responses
-
-    def save_response(self, path: str, query: str, response: SavedResponse) -> None:
-        """Save an upstream's response to `query` (such as "list" or "main") for `path`. Raises StoreError."""
-        self._core.upstream_lists.save_response(path, query, response)
-
-    def load_response(self, path: str, query: str) -> SavedResponse | None:
-        """Return the last saved response, however old it is, or None. Raises StoreError."""
-        return self._core.upstream_lists.load_response(path, query)
-
     def record_versions(self, path: str, versions: Iterable[str]) -> None:
-        """Record the canonical versions that an upstream listed for `path`, for `highest_version`.
+        """Record the canonical versions that an upstream listed for `path`, for `UpstreamLists.highest`.
 
         Raises StoreError.
         """
         if self._core.upstream_lists.record_versions(path, versions):
             with self._core.path_lock(path):
                 self._core.update_file_proxy(path)
-
-    def highest_version(self, path: str) -> str | None:
-        """Return the version that `go` would pick as the latest of all ever seen, or None. Raises StoreError."""
-        return self._core.upstream_lists.highest(path)
 
     # Alarms
 

@@ -105,7 +105,7 @@ async def test_last_response_is_used_when_the_upstream_fails_but_is_online(world
     world.publish()
     async with world.node() as node:
         await node.get(LIST)
-        known = node.node.store.load_response(WIDGET.path, "list")
+        known = node.node.store.upstream_lists.load_response(WIDGET.path, "list")
         assert known is not None
         world.upstream.fault("/@v/list", faults.status(500))
         backdate(node, "list")
@@ -114,10 +114,10 @@ async def test_last_response_is_used_when_the_upstream_fails_but_is_online(world
 
 def backdate(node: Client, query: str) -> None:
     """Make the cached response two minutes older."""
-    known = node.node.store.load_response(WIDGET.path, query)
+    known = node.node.store.upstream_lists.load_response(WIDGET.path, query)
     assert known is not None
     old = type(known.source)(known.source.kind, known.source.id, known.source.at - 120)
-    node.node.store.save_response(WIDGET.path, query, type(known)(known.body, old))
+    node.node.store.upstream_lists.save_response(WIDGET.path, query, type(known)(known.body, old))
 
 
 async def test_deleted_repository_still_lists_its_cached_versions(world: World) -> None:

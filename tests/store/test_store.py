@@ -386,7 +386,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
 def test_refusal_is_recorded_and_escaped_in_the_log(store: Store, data: Path) -> None:
     peer = Source(SourceKind.PEER, "abc", 5.0)
     store.refuse(key("zip"), peer, "not a zip\x1b[2J")
-    (refusal,) = store.refusals(WIDGET)
+    (refusal,) = store.side_tables.refusals(WIDGET)
     assert (refusal.key, refusal.source) == (key("zip"), peer)
     assert b"\x1b" not in (data / "audit.jsonl").read_bytes()
 

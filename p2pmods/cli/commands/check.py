@@ -40,13 +40,13 @@ from p2pmods.store.pinned import pinned_path
 from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.reports.cli_json_output import CheckReport
-    from p2pmods.reports.modules import DeniedVersion
+    from p2pmods.reports.modules import DeniedVersion, LocationsReport
 
 EXIT_READY: Final = 0
 EXIT_NOT_READY: Final = 1
@@ -54,6 +54,7 @@ MAX_SHOWN: Final = 20  # Maximum number of missing files to print. --json lists 
 MAX_GO_ERRORS: Final = 5  # Maximum number of error lines from `go` to print.
 MAX_HOLDERS: Final = 3  # Maximum number of peers named for each file.
 BUSY_POLL_INTERVAL: Final = 0.1  # Seconds between attempts to open a store that is in use.
+_STATES: Final = ("here", "peer", "nowhere")
 
 # Fragments of the `go` errors that `go mod tidy` fixes.
 _UNTIDY_ERRORS: Final = (
@@ -158,8 +159,8 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
         return _with_denied(replace(located, builds=not unserved, states=states, holders=holders))
     missing = [key for key in proxy.missing if key.kind is not FileKind.INFO]
     if not missing:
-        states = {"here": [], "peer": [], "nowhere": []}
-        return BuildVerdict(False, RequiredFiles((), None, None), states, None, loaded.go_errors, proxy.missed_lookup)
+        empty = _verdict(_required_files(()), ())
+        return replace(empty, builds=False, go_errors=loaded.go_errors, needs_network=proxy.missed_lookup)
     # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
     located = _locate_files(data, _required_files([*proxy.served, *missing, *listed_files(project.sums)]), files)
     states = located.states
@@ -205,32 +206,33 @@ def _check_with_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
 
 def _locate_files(data: Path, required: RequiredFiles, files: GoFiles) -> BuildVerdict:
     """Return the node's verdict on a build that needs all `required` files, which `states` lists in go.sum order."""
-    sums, deadline = files.read().sums, time.monotonic() + LIMITS.busy_timeout
+    sums, keys = files.read().sums, [[key.module.path, key.module.version, key.kind.value] for key in required.all]
+    deadline = time.monotonic() + LIMITS.busy_timeout
     while (node := find_node(data)) is None:
         try:
-            return _locate_on_disk(data, required, sums)
+            return _verdict(required, [_locate_on_disk(data, keys, sums)])
         except StoreInUse:  # Another command has opened the store, or a node is starting or stopping.
             if time.monotonic() > deadline:
                 raise
             time.sleep(BUSY_POLL_INTERVAL)
-    keys = [[key.module.path, key.module.version, key.kind.value] for key in required.all]
-    states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
-    holders: dict[str, list[str]] = {}
-    denied: list[DeniedVersion] = []
     session = open_session(node, sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
-        for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
-            batch = keys[start : start + FILES_PER_REQUEST]
-            response = node.post("check", {"keys": batch, "toolchain": required.toolchain, "session": session.token})
-            states["here"] += map(_file_name, response["here"])
-            states["peer"] += map(_file_name, response["peer"])
-            states["nowhere"] += map(_file_name, response["nowhere"])
-            holders |= {_file_name(item): item[3] for item in response["peer"]}
-            denied += response.get("denied", [])  # An older node has no rules.
+        body = {"toolchain": required.toolchain, "session": session.token}
+        reports = [
+            node.post("check", {"keys": keys[start : start + FILES_PER_REQUEST], **body})
+            for start in range(0, len(keys) or 1, FILES_PER_REQUEST)
+        ]
     finally:
         session.end()
-    distinct = tuple({(item["module"], item["version"]): item for item in denied}.values())
-    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, holders, denied=distinct)
+    holders = {_file_name(item): item[3] for report in reports for item in report["peer"]}
+    return replace(_verdict(required, reports), holders=holders)
+
+
+def _verdict(required: RequiredFiles, reports: Sequence[Any]) -> BuildVerdict:
+    """Combine the LocationsReports about the `required` files. Those of an older node lack `denied`."""
+    states = {state: [_file_name(item) for report in reports for item in report[state]] for state in _STATES}
+    denied = {(item["module"], item["version"]): item for report in reports for item in report.get("denied", [])}
+    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, denied=tuple(denied.values()))
 
 
 def _file_name(item: Any) -> str:
@@ -238,21 +240,17 @@ def _file_name(item: Any) -> str:
     return f"{path}@{version}.{kind}"
 
 
-def _locate_on_disk(data: Path, required: RequiredFiles, sums: GoSum) -> BuildVerdict:
-    """Return what a node would answer to `_locate_files`, without its peers."""
+def _locate_on_disk(data: Path, keys: Sequence[object], sums: GoSum) -> LocationsReport:
+    """Return what a node would answer to `check`, without its peers."""
     from p2pmods.cli.client.stopped_node import local_files_in
-    from p2pmods.control.get_and_check import describe_refusals, refusals
+    from p2pmods.control.get_and_check import locate_locally
     from p2pmods.store.store import Store
 
-    config, keys = load_settings({"data": str(data)}, show_notices=False), required.all
+    config = load_settings({"data": str(data)}, show_notices=False)
     with scratch_directory("store") as scratch:  # If no node has run yet, an empty store stands in for its own.
         directory = data if Layout(data).modules.is_dir() else scratch / "data"
         with closing(Store.open(directory, limits=StoreLimits())) as store:
-            local_files = local_files_in(store, config)
-            held, refused = local_files.filter_held(keys, sums.h1), refusals(local_files, keys)
-    here, nowhere = [str(key) for key in keys if key in held], [str(key) for key in keys if key not in held]
-    states = {"here": here, "peer": [], "nowhere": nowhere}
-    return BuildVerdict(not nowhere, required, states, denied=tuple(describe_refusals(refused)))
+            return locate_locally(local_files_in(store, config), keys, sums.h1)[0]
 
 
 def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[str, str]) -> list[str]:

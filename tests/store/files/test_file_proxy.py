@@ -52,12 +52,12 @@ def test_pseudo_versions_are_listed_only_when_there_is_no_tag(store: Store) -> N
 def test_there_is_no_list_while_the_highest_version_ever_seen_is_missing(store: Store) -> None:
     put_all(store)
     store.record_versions(WIDGET.path, ["v1.0.0", "v1.3.0", "v2.0.0-rc.1+incompatible"])
-    assert store.highest_version(WIDGET.path) == "v1.3.0"
+    assert store.upstream_lists.highest(WIDGET.path) == "v1.3.0"
     assert listed(store) is None  # Otherwise `go get widget@latest` would downgrade to v1.2.3.
     put_all(store, NEWER)
     assert listed(store) == "v1.2.3\nv1.3.0\n"
     store.record_versions(WIDGET.path, ["v1.0.0"])
-    assert store.highest_version(WIDGET.path) == "v1.3.0"
+    assert store.upstream_lists.highest(WIDGET.path) == "v1.3.0"
 
 
 @pytest.mark.parametrize("module", [WIDGET, PSEUDO])

@@ -92,7 +92,7 @@ async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
         ("a", "folder", False),
         ("b", None, True),
     ]
-    assert [refusal.source for refusal in reopened.refusals(WIDGET)] == [PEER]
+    assert [refusal.source for refusal in reopened.side_tables.refusals(WIDGET)] == [PEER]
     reopened.close()
 
 
@@ -155,15 +155,15 @@ def test_log_has_one_line_per_committed_or_refused_file(store: Store, data: Path
 
 def test_saved_responses_and_highest_version_survive_a_restart(data: Path) -> None:
     store = Store.open(data, limits=StoreLimits())
-    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\n", UPSTREAM))
-    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM))
+    store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\n", UPSTREAM))
+    store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM))
     store.record_versions(WIDGET.path, ["v1.0.0", "v1.1.0"])
     store.close()
     reopened = Store.open(data, limits=StoreLimits())
-    assert reopened.load_response(WIDGET.path, "list") == SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM)
-    assert reopened.load_response(WIDGET.path, "@latest") is None
-    assert reopened.highest_version(WIDGET.path) == "v1.1.0"
-    assert reopened.highest_version("example.com/other") is None
+    assert reopened.upstream_lists.load_response(WIDGET.path, "list") == SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM)
+    assert reopened.upstream_lists.load_response(WIDGET.path, "@latest") is None
+    assert reopened.upstream_lists.highest(WIDGET.path) == "v1.1.0"
+    assert reopened.upstream_lists.highest("example.com/other") is None
     reopened.close()
 
 
@@ -175,7 +175,7 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Path:
     data = tmp_path_factory.mktemp("filled") / "data"
     store = Store.open(data, limits=StoreLimits())
     fill(store)
-    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
+    store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
     store.close()
     return data
 
@@ -201,9 +201,9 @@ async def assert_store_is_consistent(store: Store) -> None:
         await store.get(key("mod", REMOVED))
     with pytest.raises(VersionRefused, match="quarantined"):
         await store.get(key("mod", POISONED))
-    assert store.load_response(WIDGET.path, "list") in (None, SavedResponse(b"v1.2.3\n", UPSTREAM))
-    assert store.highest_version(WIDGET.path) is None
-    assert store.refusals(WIDGET) is not None
+    assert store.upstream_lists.load_response(WIDGET.path, "list") in (None, SavedResponse(b"v1.2.3\n", UPSTREAM))
+    assert store.upstream_lists.highest(WIDGET.path) is None
+    assert store.side_tables.refusals(WIDGET) is not None
     assert store.unproven_due(100, lambda path: path == UNPROVEN.path) == [UNPROVEN]
     assert store.statistics().disk_error is None
 
@@ -252,7 +252,7 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     store = Store.open(data, limits=StoreLimits())
     fill(store)
     response = SavedResponse(b"v1.2.3", UPSTREAM)
-    store.save_response(WIDGET.path, "list", response)
+    store.upstream_lists.save_response(WIDGET.path, "list", response)
     store.record_versions(WIDGET.path, ["v1.2.3"])
     before = await store.get(key("zip"))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {flip}").rowcount)
@@ -264,8 +264,8 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     assert after.h1 == before.h1
     with pytest.raises(VersionRefused, match="quarantined"):
         reopened.get_nowait(key("mod", POISONED))
-    assert reopened.load_response(WIDGET.path, "list") in (None, response)
-    assert reopened.highest_version(WIDGET.path) in (None, "v1.2.3")
+    assert reopened.upstream_lists.load_response(WIDGET.path, "list") in (None, response)
+    assert reopened.upstream_lists.highest(WIDGET.path) in (None, "v1.2.3")
     reopened.close()
 
 
@@ -283,7 +283,7 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
 )
 async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, data: Path, damage: str) -> None:
     fill(store)
-    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
+    store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {damage}").rowcount)
     assert WIDGET in [stored_file.key.module for stored_file in store._core.rows.evictable_zips(None, 10)]
     assert [refusal.key for refusal in store._core.side_tables.all_refusals()] == [key("zip")]
@@ -307,14 +307,14 @@ def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> No
     private = FileKey(ModuleVersion("corp.example/lib", "v1.2.0"), FileKind.ZIP)
     for node in ("ann", "bob", "ann"):
         store.log_upload(private, node)
-    receivers = store.receivers(private.module)
+    receivers = store.audit.receivers(private.module)
     assert list(receivers) == ["ann", "bob"]
     before = (data / "audit.jsonl").stat().st_size
     assert not store.rotate_log()  # The log is too small to rotate.
     assert rotate_audit(store._core, min_size=0)
     assert (data / "audit.jsonl").stat().st_size < before / 50
     assert (data / "audit.old.jsonl").stat().st_size == before
-    assert store.receivers(private.module) == receivers
+    assert store.audit.receivers(private.module) == receivers
     put_all(store, LATER)
     modules = (WIDGET, UNPROVEN, REMOVED, POISONED, LATER)
 
@@ -323,7 +323,9 @@ def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> No
             replace(file, fingerprint="") for page in store.pages() for file in page if not file.synthesized
         ]
         marks = [(mark.module, mark.state, mark.reason) for module in modules for mark in store.marks(module)]
-        refusals = [(refusal.key, refusal.reason) for module in modules for refusal in store.refusals(module)]
+        refusals = [
+            (refusal.key, refusal.reason) for module in modules for refusal in store.side_tables.refusals(module)
+        ]
         return [
             stored_file,
             marks,
