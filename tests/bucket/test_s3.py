@@ -16,7 +16,8 @@ import trustme
 from p2pmods.bucket.client import Bucket
 from p2pmods.bucket.limits import BucketLimits
 from p2pmods.bucket.tls_relay import TlsRelay
-from p2pmods.errors import Unavailable
+from p2pmods.cli.modules.import_sources import BucketSource
+from p2pmods.errors import Unavailable, UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.upstream.sink import BytesSink
 from tests.bucket.conftest import use_endpoint
@@ -88,6 +89,12 @@ async def test_the_relay_connects_only_to_the_endpoint(secure_s3, is_endpoint):
     async with await trio.open_tcp_stream("127.0.0.1", relay_port) as stream:
         await stream.send_all(b"GET http://127.0.0.1:%d/modules/key HTTP/1.1\r\nHost: s3\r\n\r\n" % port)
         assert bool(await stream.receive_some()) == is_endpoint
+
+
+async def test_an_import_advises_to_delete_a_key_that_ends_the_listing(s3):
+    s3.objects["a//b"] = b""
+    with pytest.raises(UserError, match="hint: delete that object"):
+        await anext(BucketSource(URL).files())
 
 
 async def test_a_slow_but_steady_download_has_not_stalled(s3):
