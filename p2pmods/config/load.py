@@ -165,6 +165,11 @@ class _Loader:
     def _follow_goproxy(self, config: Config) -> Config:
         """Replace the upstream that `setup` recorded if the user has changed GOPROXY since."""
         values = self._go_files.current()[0]
+        if goproxy := values.get("GOPROXY"):
+            try:
+                parse_raw_value(BY_KEY["upstream"], RawValue(goproxy, "go env GOPROXY"))
+            except InvalidSetting as error:  # The node keeps the upstream that was recorded.
+                config = replace(config, notices=(*config.notices, str(error)))
         steps = GoUpstream(config, config.listen, values).choose(values).steps
         if steps != config.upstream:
             self._set("upstream", steps, "go env GOPROXY", _format_value(steps, None))  # `config` shares the tables.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.files import read_regular
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -15,8 +15,7 @@ LISTEN_PORT_FILE: Final = "listen.port"  # It exists only if the default port wa
 def read_port(file: Path) -> int | None:
     """Return the port in `file`, or None if the file is missing or damaged."""
     try:
-        with open_for_reading(file) as opened:
-            port = int(opened.read(6))
+        port = int(read_regular(file, 6))
     except (OSError, ValueError):
         return None
     return port if 0 < port < 65536 else None

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import codecs
 import difflib
-import errno
 import os
 import re
-import stat
 import tomllib
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,7 +24,7 @@ from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Sett
 from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.policy.rules import parse_rules
 from p2pmods.suggested_commands import quoted
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.files import read_regular
 from p2pmods.util.redact import redact_invalid_url
 
 if TYPE_CHECKING:
@@ -134,10 +132,7 @@ def read_config_file(path: Path) -> dict[str, RawValue] | None:
     """
     data = b""
     try:
-        if not stat.S_ISREG(path.stat().st_mode) and not path.is_char_device():  # Opening a pipe would block.
-            raise OSError(errno.EINVAL, "not a regular file")
-        with open_for_reading(path) as file:
-            data = file.read(MAX_CONFIG_FILE_SIZE + 1)
+        data = read_regular(path, MAX_CONFIG_FILE_SIZE + 1)
         table = _parse_toml(path, data)
     except (FileNotFoundError, NotADirectoryError):
         return None

@@ -10,7 +10,6 @@ from __future__ import annotations
 import codecs
 import contextlib
 import os
-import stat
 import sys
 import threading
 import time
@@ -20,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.gocmd.run_go import find_go, guess_goroot
 from p2pmods.system.file_watch import Reloading, change_stamp
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.files import NotRegularFile, read_regular
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -112,10 +111,9 @@ class GoSettings:
 
 def _read_env_file(file: Path | None) -> dict[str, str]:
     """Return the values in a regular file, or none for anything else, since a FIFO would block. Raises OSError."""
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-        if file is not None and stat.S_ISREG(file.stat().st_mode):
-            with open_for_reading(file) as opened:
-                return parse_env_file(opened.read(MAX_ENV_FILE_SIZE))
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, NotRegularFile):
+        if file is not None:
+            return parse_env_file(read_regular(file, MAX_ENV_FILE_SIZE))
     return {}
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-import stat
 import time
 from datetime import UTC, datetime
 from functools import partial
@@ -14,7 +13,7 @@ from cryptography import x509
 
 from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.system.file_watch import Reloading
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.files import read_regular
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -119,10 +118,8 @@ def _load(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, float]:
 
 def _read(file: Path, setting: str) -> bytes:
     try:
-        status = file.stat()
-        if stat.S_ISREG(status.st_mode) and status.st_size <= MAX_PEM_SIZE:  # Opening a pipe would block.
-            with open_for_reading(file) as stream:
-                return stream.read(MAX_PEM_SIZE)
+        if len(data := read_regular(file, MAX_PEM_SIZE + 1)) <= MAX_PEM_SIZE:
+            return data
         reason = "not a PEM file"
     except OSError as error:
         reason = describe_error(error)

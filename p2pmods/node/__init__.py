@@ -8,8 +8,7 @@ Open `run.py` first: `run_node` owns a node from start to stop, and gives its ca
 - `limits.py` collects the limits of all components, and `open_files.py` budgets the file descriptors.
 """
 
-from p2pmods.config.data_directory import NODE_FILE
 from p2pmods.node.handle import Node
 from p2pmods.node.run import run_node
 
-__all__ = ["NODE_FILE", "Node", "run_node"]
+__all__ = ["Node", "run_node"]

@@ -169,6 +169,18 @@ def open_for_reading(path: Path) -> BinaryIO:
     return open(path, "rb", opener=open_file)
 
 
+class NotRegularFile(OSError):
+    """A directory, a socket or a pipe, which would block, is in the place of a file."""
+
+
+def read_regular(path: Path, size: int) -> bytes:
+    """Return the first `size` bytes of a regular file, or of a device such as /dev/null. Raises OSError."""
+    if stat.S_IFMT(path.stat().st_mode) not in (stat.S_IFREG, stat.S_IFCHR):
+        raise NotRegularFile(errno.EINVAL, "not a regular file", str(path))
+    with open_for_reading(path) as file:
+        return file.read(size)
+
+
 def rename(source: Path, target: Path) -> None:
     """Like `os.replace`, but also work on Windows while the file is open."""
     _retry_while_in_use(lambda: _replace(source, target))

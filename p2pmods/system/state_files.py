@@ -9,7 +9,7 @@ import stat
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pmods.errors import P2pmodsError, UserError, describe_error, printable
-from p2pmods.system.files import open_for_reading, rename
+from p2pmods.system.files import NotRegularFile, read_regular, rename
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,18 +52,15 @@ def read_json(path: Path, limit: int, parse: Callable[[Any], T], *, hint: str = 
     """
     mode = stat.S_IRUSR
     try:
-        if not stat.S_ISREG(mode := path.stat().st_mode):  # Opening a pipe would block.
-            raise Invalid("not a regular file")
-        with open_for_reading(path) as file:
-            data = file.read(limit + 1)
-        if len(data) > limit:
+        mode = path.stat().st_mode
+        if len(data := read_regular(path, limit + 1)) > limit:
             raise Invalid(f"larger than {limit:,} bytes")
         return parse(json.loads(data))
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
-        kind = BrokenFile if mode & stat.S_IRUSR else DamagedFile
-        raise kind(path, f"cannot read {path}: {describe_error(error)}", "check its owner and permissions") from error
+        kind = BrokenFile if mode & stat.S_IRUSR and not isinstance(error, NotRegularFile) else DamagedFile
+        raise kind(path, f"cannot read {path}: {describe_error(error)}", "check its type and permissions") from error
     except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError, P2pmodsError) as error:
         cause = f": {printable(str(error))}" if isinstance(error, json.JSONDecodeError | Invalid) else ""
         raise DamagedFile(path, f"{path} is damaged{cause}", hint) from error

@@ -153,7 +153,7 @@ async def test_a_read_error_passes_without_a_change_to_the_file(
     async with world.node(**SERVER) as node:
         headers = bearer(create(world, "ci"))
         with monkeypatch.context() as patch:
-            patch.setattr("p2pmods.system.state_files.open_for_reading", fail)
+            patch.setattr("p2pmods.system.files.open_for_reading", fail)
             assert (await node.file(WIDGET, "mod", **headers)).status_code == 503
         assert (await node.file(WIDGET, "mod", **headers)).status_code == 200
 

@@ -110,9 +110,9 @@ def test_revoking_a_token_in_a_damaged_file_revokes_all_and_keeps_a_backup(home:
         file.mkdir()
     for command in ("token list", "token list --json", "status"):
         result = p2pmods(*command.split())
-        assert (result.status, "tokens is damaged" in result.err + result.out) == (0, True)
+        assert (result.status, str(file) in result.err + result.out) == (0, True)
         assert '"ann"' not in result.out
-    assert "tokens is damaged" in p2pmods("doctor", "--json").out
+    assert any(str(file) in check["text"] for check in json.loads(p2pmods("doctor", "--json").out)["checks"])
     result = p2pmods("token", "revoke", "ci")
     assert (result.status, "tokens.damaged" in result.err) == (0, True)
     assert json.loads(file.read_text()) == {"tokens": []}

@@ -157,7 +157,7 @@ def test_temporarily_unreadable_file_keeps_its_last_values(tmp_path, monkeypatch
         attempts.append(path)
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(gosettings, "open_for_reading", fail_to_open)
+    monkeypatch.setattr("p2pmods.system.files.open_for_reading", fail_to_open)
     clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == ["a.example"]
     assert file in attempts

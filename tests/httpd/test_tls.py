@@ -213,7 +213,7 @@ def test_one_file_can_hold_both_the_certificate_and_the_key(tmp_path):
         ("missing", "check the tls_key setting"),
         ("certificate", "no PEM private key"),
         ("huge", "not a PEM file"),
-        pytest.param("pipe", "not a PEM file", marks=pytest.mark.posix("named pipes")),
+        pytest.param("pipe", "not a regular file", marks=pytest.mark.posix("named pipes")),
     ],
 )
 def test_an_unusable_key_is_explained(tmp_path, fault, reason):

@@ -518,7 +518,7 @@ async def test_damaged_swarms_file_does_not_stop_the_node_and_is_not_overwritten
     response = await ann.http.post(
         "/-/api/v1/swarms", json=OFFICE.to_json(), headers={"Authorization": f"Bearer {ann.secret}"}
     )
-    assert (response.status_code, "is damaged\nhint: delete it" in response.text) == (409, True)
+    assert (response.status_code, "\nhint: delete it" in response.text) == (409, True)
     assert (data / "swarms.json").read_text() == "{"
 
 

@@ -111,6 +111,13 @@ def test_an_unusable_goproxy_keeps_the_upstream_but_sends_it_no_private_path(mac
     assert (machine.recipient(), machine.recipient(WIDGET.path)) == ("refused", PUBLIC)
 
 
+def test_an_invalid_goproxy_is_reported_after_a_setup(machine):
+    machine.set_up(PUBLIC)
+    machine.write(GOPROXY=f"{NODE}|ftp://a.example")
+    machine.start()
+    assert ["GOPROXY" in notice for notice in machine.config.notices] == [True]
+
+
 def test_a_node_that_was_set_up_later_does_not_become_the_upstream(machine):
     machine.set_up(PUBLIC)
     machine.start()

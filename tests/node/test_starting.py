@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from p2pmods.config import load_config
-from p2pmods.node import NODE_FILE, run_node
+from p2pmods.config.data_directory import NODE_FILE
+from p2pmods.node import run_node
 
 if TYPE_CHECKING:
     from pathlib import Path

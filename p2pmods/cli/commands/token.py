@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -12,7 +13,7 @@ from p2pmods.cli.terminal.output import date, echo, echo_err, echo_json, table, 
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.load import load_tokens_path
 from p2pmods.config.tokens import MAX_TOKENS, Token, editing_tokens, hash_secret, new_secret, read_tokens
-from p2pmods.errors import UsageError, UserError, printable, problem_of
+from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import AuditLog
 from p2pmods.suggested_commands import suggest
@@ -44,9 +45,9 @@ class _Target:
     def hint(self, command: str) -> str:
         return suggest(command if self.data else f"{command} --file FILE")
 
-    def audit(self, event: str, token: Token) -> None:
+    def audit(self, event: str, name: str, scope: str) -> None:
         if self.data is not None:
-            AuditLog(Layout(self.data).audit, time.time).token_changed(event, token.name, token.scope)
+            AuditLog(Layout(self.data).audit, time.time).token_changed(event, name, scope)
 
 
 def create(name: str, data: Path | None, file: Path | None, *, is_private: bool, as_json: bool) -> None:
@@ -68,7 +69,7 @@ def create(name: str, data: Path | None, file: Path | None, *, is_private: bool,
         if len(tokens) >= MAX_TOKENS:
             raise UserError(f"cannot create more than {MAX_TOKENS} tokens\nhint: revoke those that are unused")
         tokens.append(token)
-    target.audit("token_created", token)
+    target.audit("token_created", name, token.scope)
     if as_json:
         report: TokenReport = {**_report(token), "token": secret}
         echo_json(report)
@@ -103,40 +104,25 @@ def show(data: Path | None, file: Path | None, *, as_json: bool) -> None:
 def revoke(name: str, data: Path | None, file: Path | None, *, as_json: bool) -> None:
     """Revoke the token with this name."""
     target = _Target.find(data, file)
-    try:
-        token = next((token for token in read_tokens(target.file) if token.name == name), None)
-    except DamagedFile as damage:
-        _revoke_all(name, target, damage, as_json=as_json)
-        return
-    if token is None:
-        raise UserError(
-            f"cannot revoke {printable(name, 20)}: {target.file} has no token with that name\n"
-            f"hint: list the names with `{target.hint('token list')}`"
-        )
-    with editing_tokens(target.file) as tokens:
-        tokens[:] = [other for other in tokens if other.name != name]
-    target.audit("token_revoked", token)
-    if as_json:
-        echo_json(_report(token))
-    else:
-        echo(f"Revoked the token {name}. Nodes that read {target.file} reject it within a second.")
-
-
-def _revoke_all(name: str, target: _Target, damage: DamagedFile, *, as_json: bool) -> None:
-    """Replace a damaged file, in which no token works, so that repairing it cannot bring back this one unnoticed."""
+    token, shown = None, printable(name, 64)
+    with suppress(DamagedFile):  # It is replaced, so that a repair cannot bring the token back unnoticed.
+        if (token := next((token for token in read_tokens(target.file) if token.name == name), None)) is None:
+            raise UserError(
+                f"cannot revoke {printable(name, 20)}: {target.file} has no token with that name\n"
+                f"hint: list the names with `{target.hint('token list')}`"
+            )
 
     def explain(backup: Path) -> None:
-        warn(
-            f"{problem_of(damage).text}, so all its tokens are revoked\n"
-            f"hint: to keep the others, repair {backup}, delete {printable(name, 64)} from it and move it back"
-        )
+        hint = f"to keep the others, repair {backup}, delete {shown} from it and move it back"
+        warn(f"{target.file} is damaged, so all its tokens are revoked\nhint: {hint}")
 
     with editing_tokens(target.file, explain) as tokens:
-        tokens[:] = [other for other in tokens if other.name != name]  # It may have been repaired meanwhile.
+        tokens[:] = [other for other in tokens if other.name != name]
+    target.audit("token_revoked", shown, token.scope if token else "unknown")
     if as_json:
-        echo_json({"name": name, "scope": None, "created": None})
+        echo_json(_report(token) if token else {"name": name, "scope": None, "created": None})
     else:
-        echo(f"Revoked the token {printable(name, 64)}.")
+        echo(f"Revoked the token {shown}. Nodes that read {target.file} reject it within a second.")
 
 
 def _report(token: Token) -> TokenReport:

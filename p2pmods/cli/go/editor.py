@@ -30,7 +30,7 @@ from p2pmods.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
 from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, env_file, parse_env_file
 from p2pmods.gomod.goproxy import redact_goproxy
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.files import read_regular
 from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
@@ -161,12 +161,12 @@ def saved_settings(environ: Mapping[str, str]) -> GoSettings:
 def read_env_file(path: Path) -> dict[str, str]:
     """Return the settings in Go's env file, which may be missing. Raises UserError."""
     try:
-        with open_for_reading(path) as file:
-            return parse_env_file(file.read(MAX_ENV_FILE_SIZE))
+        return parse_env_file(read_regular(path, MAX_ENV_FILE_SIZE))
     except FileNotFoundError:
         return {}
     except OSError as error:
-        raise UserError(f"cannot read Go's settings in {path}: {error.strerror}") from error
+        problem = f"cannot read Go's settings in {path}: {error.strerror}"
+        raise UserError(problem, hint="make it a file that you can read, then try again") from error
 
 
 def read_added(data: Path) -> dict[str, list[str]]:

@@ -13,7 +13,7 @@ import truststore
 
 from p2pmods.gocmd.run_go import go_release
 from p2pmods.protocol.wire.tls import reject_truncation
-from p2pmods.system.files import open_for_reading
+from p2pmods.system.files import read_regular
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -109,10 +109,7 @@ def _is_same_dir_symlink(path: Path) -> bool:
 
 
 def _read_certificates(path: Path) -> dict[bytes, None]:
-    if path.exists() and not path.is_file():  # opening a pipe would block
-        raise IsADirectoryError(f"{path} is not a regular file")
-    with open_for_reading(path) as file:
-        return dict.fromkeys(_CERTIFICATE.findall(file.read(MAX_BUNDLE_SIZE)))
+    return dict.fromkeys(_CERTIFICATE.findall(read_regular(path, MAX_BUNDLE_SIZE)))
 
 
 def _load_roots(context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
