@@ -7,6 +7,7 @@ import gc
 import sys
 from contextlib import contextmanager
 from functools import cached_property, partial
+from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ class _DeferredMethod:
             if vars(cls).get(self.__name__) is self:
                 self._function.__qualname__ = f"{cls.__qualname__}.{self.__name__}"
                 setattr(cls, self.__name__, self._function)
-        return self._function.__get__(instance, owner)
+        return self._function if instance is None else MethodType(self._function, instance)
 
     def __call__(self, instance: object) -> Any:
         """Call the method directly, as the wrapper that `dataclasses` puts around `__repr__` does."""
