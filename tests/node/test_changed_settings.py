@@ -56,6 +56,16 @@ async def test_config_shows_the_upstream_that_is_in_effect(world: World, tmp_pat
             assert ("http://127.0.0.1:9" in line, "but" in line) == (True, is_different), line
 
 
+async def test_every_command_reports_that_no_proxy_did_not_follow_goproxy(world: World, tmp_path: Path) -> None:
+    (env := tmp_path / "env").write_text("GOPROXY=http://127.0.0.1:8\n")
+    async with world.node(upstream=None, private="a.example", no_proxy="none", environ={"GOENV": str(env)}) as node:
+        env.write_text("GOPROXY=http://127.0.0.1:9\n")
+        for command in ("status", "config", "doctor"):
+            run = partial(p2pmods_in_process, command, "--data", node.node.config.data)
+            result = await trio.to_thread.run_sync(run)
+            assert "GOPROXY has changed" in " ".join((result.out + result.err).split())
+
+
 def test_only_changes_that_a_restart_would_apply_are_listed(tmp_path: Path) -> None:
     file, env = tmp_path / "config.toml", tmp_path / "env"
     file.write_text('cooldown = "14d"\nseed = true')

@@ -34,9 +34,10 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     service = settings_for(data)
     config = load_settings(flags) if service is None else _service_config(service, flags)
     settings, swarms = config.to_json(), _swarms(config)
-    running, upstream = _running_config(data)
-    if problem := restart_problem(running):
-        warn(str(problem))
+    running, upstream, problems = _running_config(data)
+    for problem in (restart_problem(running), *problems):
+        if problem and problem not in config.notices:
+            warn(str(problem))
     if as_json:
         names, origins = [text.partition(":")[0] for text, _ in swarms], [origin for _, origin in swarms]
         echo_json({**settings, "swarms": {"value": ",".join(names), "origin": ", ".join(dict.fromkeys(origins))}})
@@ -61,12 +62,12 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
         echo(printable(line, 2000))
 
 
-def _running_config(data: Path) -> tuple[ConfigReport, list[str]]:
-    """Return how the settings of the running node differ, and its current upstream, if it responds."""
+def _running_config(data: Path) -> tuple[ConfigReport, list[str], list[str]]:
+    """Return how the settings of the running node differ, its upstream, and its problems with private paths."""
     with suppress(P2pmodsError):
         if (node := find_node(data)) is not None and "config" in (status := node.get("status")):
-            return status["config"], status["upstream"]["steps"]
-    return {"restart_needed": [], "problem": None, "overrides": {}}, []
+            return status["config"], status["upstream"]["steps"], status["private"]["problems"]
+    return {"restart_needed": [], "problem": None, "overrides": {}}, [], []
 
 
 def _service_config(service: ServiceSettings, flags: Mapping[str, object]) -> Config:
