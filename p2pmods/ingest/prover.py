@@ -239,8 +239,6 @@ class Prover:
         """Attach `proof` to the cached files of `module`, and stop serving those that it contradicts."""
         for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
             self._unproven_deliveries.forget(key)
-            if self.module_cache_paths.withheld:
-                self.wake()  # The proof may show that some of them are public.
 
     def _attach_proof(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
         """Compare the cached files with `proof` and return those that became verified. Blocks."""
@@ -310,12 +308,21 @@ class Prover:
 
     async def run(self) -> None:
         """Process the store's queue of unverified files until canceled."""
-        if not self._is_disabled:
-            self._store.watch(self.module_cache_paths.on_rows_changed)
-            try:
-                await self._run_rounds()
-            finally:
-                self._store.unwatch(self.module_cache_paths.on_rows_changed)
+        if self._is_disabled:
+            return
+        token = trio.lowlevel.current_trio_token()
+
+        def on_rows_changed(keys: Iterable[FileKey]) -> None:
+            self.module_cache_paths.on_rows_changed(keys)
+            if self.module_cache_paths.withheld:  # These files may show that some of the paths are public.
+                with suppress(trio.RunFinishedError):
+                    token.run_sync_soon(self.wake, idempotent=True)
+
+        self._store.watch(on_rows_changed)
+        try:
+            await self._run_rounds()
+        finally:
+            self._store.unwatch(on_rows_changed)
 
     async def _run_rounds(self) -> None:
         while True:

@@ -6,6 +6,7 @@ import pytest
 
 from p2pmods.bucket.client import Bucket
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.limits import ProofLimits
 from p2pmods.sumdb.records import lookup_path
 from tests.polling import wait_until
 from tests.world import WIDGET, open_cluster, wait_met
@@ -63,6 +64,16 @@ async def test_evidence_spreads_through_the_go_mod_files_of_verified_modules(wor
         await wait_until(lambda: verified(node) == {WIDGET, LIBRARY, DEEP})
         await node.wait_proven()
     assert world.asked("secret") == 0
+
+
+@pytest.mark.limits(proofs=ProofLimits(poll_interval=3600))
+async def test_a_go_mod_that_is_stored_with_its_record_is_evidence_at_once(world, cache):
+    mod = f"module example.org/newer\nrequire {DEEP.path} v1.0.0\n"
+    newer = world.publish(ModuleVersion("example.org/newer", "v1.0.0"), mod=mod.encode())
+    async with world.node(module_cache=cache) as node:
+        await wait_read(node)
+        await node.file(newer, "mod")
+        await wait_until(lambda: verified(node) == {DEEP})
 
 
 async def test_a_module_that_was_verified_earlier_vouches_for_a_new_one(world, cache):
