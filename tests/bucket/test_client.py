@@ -21,7 +21,9 @@ async def test_an_object_is_read_back_under_its_exact_key(bucket, size):
     await bucket.put(KEY, io.BytesIO(content), size)
     assert await bucket.get(KEY, size) == content
     assert await bucket.head(KEY) == size
-    assert [page async for page in bucket.pages("example.com/!a~b/@v/")] == [[ObjectInfo(KEY, size)]]
+    keys = [KEY.replace("+", " "), KEY] if bucket.url.startswith("s3:") else [KEY]  # Amazon S3 reads + as a space.
+    listed = [page async for page in bucket.pages("example.com/!a~b/@v/")]
+    assert listed == [[ObjectInfo(key, size) for key in keys]]
 
 
 async def test_a_missing_or_oversized_object_is_not_returned(bucket):
