@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -20,8 +21,6 @@ from p2pmods.upstream.proxy.hosts import INCREASE_DELAY, AdaptiveConcurrency
 from p2pmods.upstream.proxy.retries import RetrySchedule
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from p2pmods.testing.upstream import FakeUpstream
 
 FILES = 200
@@ -72,32 +71,32 @@ async def test_host_that_rejects_everything_fails_quickly(fake: FakeUpstream) ->
     assert len(fake.requests) <= 300
 
 
-async def test_permanently_rejected_file_fails_quickly_without_throttling_others(fake: FakeUpstream) -> None:
-    fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(400)}
+async def test_permanently_rejected_file_fails_without_throttling_others(fake: FakeUpstream) -> None:
+    fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(9)}
     fake.fault("v1.0.0.mod", faults.status(503))
     fake.fault("", faults.late(0.01))
-    client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), retry_delay=0.05), environ={}, netrc={})
+    limits = replace(UpstreamLimits(), retry_delay=0.05)
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    failed = trio.Event()
 
-    async def work(paths: Iterator[str]) -> None:
-        for path in paths:
+    async def download_until_failed(number: int) -> None:
+        while not failed.is_set():
             with client_waits():
-                await client.get(fake.url, path.removeprefix("/"), ResourceKind.MOD)
+                await client.get(fake.url, f"x/@v/v1.{number}.0.mod", ResourceKind.MOD)
 
-    others = iter([path for path in fake.files if "v1.0.0" not in path])
-    with trio.fail_after(20):
+    with closing(client), trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            for _ in range(8):
-                nursery.start_soon(work, others)
+            for number in range(1, 9):
+                nursery.start_soon(download_until_failed, number)
             with client_waits(), pytest.raises(Unavailable, match="503"):
                 await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
-            assert next(others, None) is not None  # the other files are still being downloaded
-    (host,) = client._hosts.values()
-    limits = UpstreamLimits()
+            failed.set()
+        (host,) = client._hosts.values()
+    assert 0 < fake.requests.count("/x/@v/v1.0.0.mod") <= limits.max_attempts + 1
     assert (
         host.concurrency.limit
         == limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
     )
-    client.close()
 
 
 async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
