@@ -97,7 +97,10 @@ class FakeUpstream:
         self.files[f"/{escape_path(module.path)}/@v/list"] = format_list(versions)
 
     def fault(self, part: str, fault: Fault, *, times: float = float("inf")) -> None:
-        """Apply `fault` to the next `times` requests whose path contains `part`. Earlier rules take precedence."""
+        """Apply `fault` to the next `times` requests whose path contains `part`. Earlier rules take precedence.
+
+        A limited number of faults is spent on `requests` only, because a probe may arrive before or after them.
+        """
         self._fault_rules.append(_FaultRule(part, fault, times))
 
     def limit_connections(self, max_connections: int, refusal: Fault) -> None:
@@ -146,16 +149,17 @@ class FakeUpstream:
                 whole = partial(self.respond, replace(request, headers={}))
                 exchange = Exchange(stream, tcp, request, self.respond(request), whole, self.url)
                 self.refused += not is_admitted
-                await (self._fault_for(request.path) if is_admitted else self._refusal)(exchange)
+                await (self._fault_for(request) if is_admitted else self._refusal)(exchange)
         except (trio.BrokenResourceError, trio.ClosedResourceError, _Hangup):
             pass
         finally:
             self._admitted -= is_admitted
             await trio.aclose_forcefully(stream)
 
-    def _fault_for(self, path: str) -> Fault:
+    def _fault_for(self, request: FakeRequest) -> Fault:
+        is_probe = request.headers.get("range") == FIRST_BYTE
         for rule in self._fault_rules:
-            if rule.part in path and rule.times > 0:
+            if rule.part in request.path and rule.times > 0 and not (is_probe and rule.times < math.inf):
                 rule.times -= 1
                 return rule.fault
         return send

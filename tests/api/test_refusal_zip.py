@@ -15,6 +15,7 @@ from p2pmods.errors import Refused
 from p2pmods.fetch.limits import PolicyLimits
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.testing.upstream_faults import send
 from tests.api.test_go_sessions import go, project
 from tests.fetch.test_upstream_block_check import MALWARE, download, let_a_day_pass, open_alarms
 from tests.polling import wait_until
@@ -81,7 +82,8 @@ async def test_a_refusal_waits_until_the_client_is_identified(world, monkeypatch
         await download(node)
         await go(node, directory, f"list -m {WIDGET}")  # From now on, `go` requests only the zip.
         let_a_day_pass(node)
-        world.upstream.fault(".zip", MALWARE, times=2)  # the probe's HEAD and GET
+        world.upstream.fault("/next/", send)
+        world.upstream.fault(".zip", MALWARE)
         monkeypatch.setattr(go_sessions.GoSessions, "_identify_client", identify_late)
         result = await go(node, directory, "build .", check=False, GOPROXY=with_fallback(world, node))
     assert b"as malware" in result.stderr
