@@ -21,6 +21,7 @@ LAYERS = (
     ("node",),
     ("api",),
     ("control",),
+    ("projects",),
     ("sharing",),
     ("fetch",),
     ("maintenance", "buildcache"),

@@ -7,21 +7,21 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.api.authentication import sent_secret
 from p2pmods.api.dashboard import STATIC_FILES, static_response
 from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, unshared
+from p2pmods.api.prefix_searches import PrefixSearches
 from p2pmods.api.publishing import is_upload
 from p2pmods.api.routes import CACHED_ONLY, BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
-from p2pmods.api.sessions import Access, SessionRegistry
 from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.errors import MalformedData, printable
 from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
+from p2pmods.projects.sessions import Access, SessionRegistry
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.api.authentication import Authenticator
     from p2pmods.api.control import ControlApi
-    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.module_proxy import ModuleProxyApi
     from p2pmods.api.public_modules import PublicModulesApi
     from p2pmods.api.publishing import PublishApi
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.httpd.message import Headers, Request
     from p2pmods.httpd.parser import Refusal
     from p2pmods.httpd.socket_table import SocketEndpoints
+    from p2pmods.projects.go_sessions import GoSessions
 
 MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in JSON
 # Bytes allowed without the control token. It is small because anyone can open hundreds of connections.
@@ -71,6 +72,7 @@ class App:
         self._public_modules = public_modules
         self._authenticator = authenticator
         self._hosts = hosts
+        self._searches = PrefixSearches()
         self._is_tls = is_tls
         self._default_access = None if needs_credential else Access()
         self._record_request = record_request
@@ -169,7 +171,7 @@ class App:
             case _:
                 if not (access.is_provisional or access.is_remote):
                     self._record_request(route.key.module.path if isinstance(route, FileRoute) else route.path)
-                searches = self._go_sessions.searches
+                searches = self._searches
                 with searches.handling(route, access.session, request.client, self._module_proxy.is_package_path):
                     return await self._module_proxy.respond(
                         route,

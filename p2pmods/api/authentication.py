@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from p2pmods.api.module_proxy_responses import NO_STORE
-from p2pmods.api.sessions import Access
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.config.tokens import API_TOKEN_NAME, PREFIX, hash_secret, read_tokens
 from p2pmods.httpd.message import Response, text
+from p2pmods.projects.sessions import Access
 from p2pmods.system.file_watch import Reloading
 
 if TYPE_CHECKING:

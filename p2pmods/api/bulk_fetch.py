@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from p2pmods.api.module_proxy import ModuleProxyApi
-    from p2pmods.api.sessions import Access
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.prefetch import Prefetcher
     from p2pmods.gomod.module import FileKey
+    from p2pmods.projects.sessions import Access
 
 MAX_URL_PATH: Final = ServerLimits().max_target_size  # bytes; the HTTP server would reject a longer path
 

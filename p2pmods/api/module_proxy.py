@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.alarms.raising import UnprovenDeliveries
-    from p2pmods.api.sessions import Access, Session
     from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.prefetch import Prefetcher, PrefetchPlan
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Response
     from p2pmods.ingest.write_behind import WriteBehind
+    from p2pmods.projects.sessions import Access, Session
     from p2pmods.store.store import Store
 
 

@@ -6,8 +6,6 @@ why the node treats those requests as one search.
 
 from __future__ import annotations
 
-import re
-import weakref
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -21,8 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractContextManager
 
-    from p2pmods.api.sessions import Session
-    from p2pmods.gocmd.arguments import GoCommand
+    from p2pmods.projects.sessions import Session
 
     ModuleRoute = FileRoute | ListRoute | QueryRoute
 
@@ -30,23 +27,14 @@ MAX_UNIDENTIFIED: Final = 32  # client addresses, such as those of containers
 
 
 class PrefixSearches:
-    """Holds one search for each identified `go` command, and one for each address with unidentified clients."""
+    """Holds one search for each address with unidentified clients. An identified `go` command has its own."""
 
     def __init__(self) -> None:
-        self._by_session: weakref.WeakKeyDictionary[Session, PrefixSearch] = weakref.WeakKeyDictionary()
         self._by_address: BoundedDict[str, PrefixSearch] = BoundedDict(MAX_UNIDENTIFIED)
-
-    def add(self, session: Session, command: GoCommand) -> None:
-        """Start the search of a command. It is dropped together with the session."""
-        self._by_session[session] = PrefixSearch(
-            command.targets if command.name in ("get", "install", "run") else (),
-            has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
-            is_listed=partial(_is_listed, weakref.ref(session)),
-        )
 
     def targets(self, session: Session | None) -> frozenset[str]:
         """Return the import paths whose prefixes the session's command probes."""
-        search = None if session is None else self._by_session.get(session)
+        search = None if session is None else session.prefix_search
         return frozenset(() if search is None else (path for path, _ in search.targets))
 
     def handling(
@@ -57,7 +45,7 @@ class PrefixSearches:
         is_package: Callable[[ModuleRoute], Awaitable[bool]],
     ) -> AbstractContextManager[None]:
         """Return the context in which to handle `route`. See `PrefixSearch.probing` for `is_package`."""
-        search = None if session is None else self._by_session.get(session)
+        search = None if session is None else session.prefix_search
         if search is None:
             search = self._by_address[client] = self._by_address.get(client) or PrefixSearch()
         match route:
@@ -73,12 +61,3 @@ class PrefixSearches:
                 endpoint = LIST if isinstance(route, ListRoute) else LATEST
                 return search.probing(route.path, endpoint, None, partial(is_package, route))
         return search.probing(path, f"@v/{escape_version(version)}.info", version, partial(is_package, route))
-
-
-def _is_listed(reference: weakref.ref[Session], path: str, version: str | None) -> bool:
-    session = reference()
-    if session is None or session.pins is None:
-        return False
-    if version is not None:
-        return (path, f"{version}/go.mod") in session.pins.hashes
-    return any(listed == path for listed, _ in session.pins.hashes)

@@ -53,13 +53,13 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from p2pmods.api.module_proxy import ModuleProxyApi
-    from p2pmods.api.sessions import Access
     from p2pmods.api.sumdb import SumdbApi
     from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.version_lists import VersionLists
     from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.prover import Prover
+    from p2pmods.projects.sessions import Access
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream

@@ -23,9 +23,9 @@ from p2pmods.sumdb.tiles import parse_tile_path
 
 if TYPE_CHECKING:
     from p2pmods.api.routes import SumdbRoute
-    from p2pmods.api.sessions import Access
     from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.recent_failures import RecentFailures
+    from p2pmods.projects.sessions import Access
     from p2pmods.sumdb_client.interface import SumdbClient
 
 _SUPPORTED: Final = "supported"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.fetch.recent_projects import read_projects
 from p2pmods.gomod.module import FileKind
+from p2pmods.projects.registry import read_projects
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

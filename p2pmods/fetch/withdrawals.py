@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from p2pmods.alarms.raising import Alarms
     from p2pmods.fetch.cache_contents import LocalFiles
-    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.policy.marks import Mark
     from p2pmods.store.store import Store
@@ -43,21 +42,27 @@ def refused_failure(name: str, mark: Mark, subject: str = "") -> FetchFailed:
 class Withdrawals:
     """Marks refused versions in the store, raises their alarms, and calls `report` to notify peers.
 
-    `report` receives the version and the IDs of the peers that sent its files.
+    `report` receives the version and the IDs of the peers that sent its files. `projects_using` returns the
+    directories of the projects that use a version.
     """
 
-    def __init__(self, store: Store, local_files: LocalFiles, alarms: Alarms, projects: Projects) -> None:
+    def __init__(
+        self,
+        store: Store,
+        local_files: LocalFiles,
+        alarms: Alarms,
+        projects_using: Callable[[ModuleVersion], list[str]],
+    ) -> None:
         self._store = store
         self._local_files = local_files
         self._alarms = alarms
-        self._projects = projects
+        self._projects_using = projects_using
         self._lock = trio.Lock()
         self.report: Callable[[ModuleVersion, set[str]], None] = lambda _module, _senders: None
-        projects.on_changed = self._update_alarms
 
     def is_known(self, module: ModuleVersion) -> bool:
         """Return whether a cached file or a project's go.sum shows that the version exists. Raises StoreError."""
-        return self._local_files.has_version(module) or bool(self._projects.using(module))
+        return self._local_files.has_version(module) or bool(self._projects_using(module))
 
     async def withdraw(self, key: FileKey, refusal: PolicyRefusal) -> None:
         """Withdraw a version after the upstream has refused its file `key`.
@@ -91,7 +96,7 @@ class Withdrawals:
             log.warning("failed to record a withdrawn version on disk", module=str(module), error=str(error))
         for mark in self._store.marks(module):
             if mark.state is state:
-                self._alarms.withdrawn(mark, self._projects.using(module))
+                self._alarms.withdrawn(mark, self._projects_using(module))
         return senders
 
     def _reinstate(self, mark: Mark) -> None:
@@ -101,9 +106,9 @@ class Withdrawals:
         except StoreError as error:
             log.warning("failed to reinstate a withdrawn version", module=str(mark.module), error=str(error))
 
-    def _update_alarms(self, modules: Iterable[ModuleVersion]) -> None:
+    def update_alarms(self, modules: Iterable[ModuleVersion]) -> None:
         """Update the alarms for `modules`, which a project may have started to use after their withdrawal. Blocks."""
         for module in modules:
             for mark in self._store.marks(module):
                 if mark.state in UPSTREAM_STATES:
-                    self._alarms.withdrawn(mark, self._projects.using(module))
+                    self._alarms.withdrawn(mark, self._projects_using(module))

@@ -13,7 +13,6 @@ import trio
 from p2pmods.api.access_log import AccessLog
 from p2pmods.api.app import App
 from p2pmods.api.authentication import Authenticator
-from p2pmods.api.build_watcher import BuildWatcher
 from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
 from p2pmods.api.endpoints.get_check_import import FileEndpoints
@@ -35,6 +34,7 @@ from p2pmods.httpd.certificate import ServerCertificate
 from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
 from p2pmods.node.http_servers import Https, HttpServers
+from p2pmods.projects.build_watcher import BuildWatcher
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods.api.go_sessions import GoSessions
 from p2pmods.control.get_and_check import FileCommands
 from p2pmods.control.importing import Importer
 from p2pmods.control.publishing import Publisher
 from p2pmods.control.running_node_commands import NodeCommands
 from p2pmods.node.status import StatusReporter
+from p2pmods.projects.go_sessions import GoSessions
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext
@@ -55,7 +55,7 @@ def build_control(
         context.environ,
         context.background,
         core.swarms.commands.classify_peers,
-        context.limits.api,
+        context.limits.sessions,
     )
     commands = NodeCommands(
         store,

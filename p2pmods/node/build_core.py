@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
-from p2pmods.api.sessions import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.setup_record import strict_token
@@ -18,6 +17,7 @@ from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.node.swarm_runner import NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.policy.rule_reloading import LiveRules
+from p2pmods.projects.sessions import SessionRegistry
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.trust.manifest import Signers
@@ -73,7 +73,7 @@ def build_core(context: NodeContext) -> CoreParts:
         setup=partial(strict_token, config.data),  # read on each use, because `setup --strict` may run at any time
         api=config.api_token,
         monotonic=time.monotonic,
-        limits=context.limits.api,
+        limits=context.limits.sessions,
     )
     go_settings = GoSettings(context.environ)
     privacy = Privacy(config, go_settings, sessions.private, listen=replace(config.listen, port=context.port))

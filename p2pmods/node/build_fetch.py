@@ -16,12 +16,12 @@ from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
 from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.fetch.recent_failures import RecentFailures
-from p2pmods.fetch.recent_projects import Projects
 from p2pmods.fetch.sources import Peers, Sources
 from p2pmods.fetch.upstream_block_check import PolicyCheck
 from p2pmods.fetch.version_cooldown import Cooldown
 from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals
+from p2pmods.projects.registry import Projects
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -71,7 +71,8 @@ def build_fetch(
     local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
     projects = Projects(config.data, local_files, time.time, limits.store)
-    withdrawals = Withdrawals(store, local_files, core.alarms, projects)
+    withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
+    projects.on_changed = withdrawals.update_alarms
     policy_check = PolicyCheck(
         store, upstream.client, withdrawals, ingest.prover, background, privacy=core.privacy, limits=limits.policy
     )

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.api.build_processes import caches_in_use
 from p2pmods.api.share import Share
 from p2pmods.buildcache.service import BuildCache
 from p2pmods.fetch.peers.client import RelayFetcher
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.problems import Problem
+from p2pmods.projects.build_processes import caches_in_use
 from p2pmods.sharing.manifest_signer import ManifestSigner
 from p2pmods.sharing.replicator import Replicator
 from p2pmods.sharing.shared_files import SharedFiles, public_files

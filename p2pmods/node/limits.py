@@ -11,6 +11,7 @@ from p2pmods.fetch.limits import DeltaLimits, PolicyLimits, SearchLimits
 from p2pmods.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
 from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.mesh.limits import MeshLimits
+from p2pmods.projects.limits import SessionLimits
 from p2pmods.store.limits import StoreLimits
 from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.upstream.limits import UpstreamLimits
@@ -22,6 +23,7 @@ class NodeLimits:
     """The timeouts and size limits of every component. The defaults are for production; tests pass smaller ones."""
 
     api: ApiLimits = field(default_factory=ApiLimits)
+    sessions: SessionLimits = field(default_factory=SessionLimits)
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
     delta: DeltaLimits = field(default_factory=DeltaLimits)

@@ -17,7 +17,6 @@ from p2pmods.mesh.report import peer_summary
 from p2pmods.node.health import health_report
 
 if TYPE_CHECKING:
-    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.control.store_commands import StoreCommands
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.node.build_sharing import SharingParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.projects.go_sessions import GoSessions
     from p2pmods.reports.status import StatusReport
 
 

@@ -7,17 +7,19 @@ import threading
 import pytest
 import trio
 
-from p2pmods.api import go_sessions
-from p2pmods.api.limits import ApiLimits
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import GoFiles
+from p2pmods.projects import go_sessions
+from p2pmods.projects.limits import SessionLimits
 from tests.api.test_go_sessions import WRONG_GO_SUM, commands, on_linux, project, request_as_process
 from tests.polling import wait_until
 from tests.world import WIDGET
 
 pytestmark = [
     on_linux,
-    pytest.mark.limits(api=ApiLimits(identify_timeout=600, max_project_threads=2, session_poll_interval=0.01)),
+    pytest.mark.limits(
+        sessions=SessionLimits(identify_timeout=600, max_project_threads=2, session_poll_interval=0.01)
+    ),
 ]
 
 

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.api.limits import ApiLimits
-from p2pmods.api.sessions import SessionRegistry
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.projects.limits import SessionLimits
+from p2pmods.projects.sessions import SessionRegistry
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
@@ -74,7 +74,7 @@ async def test_invalid_environment_gets_a_one_line_400(world: World, environ: An
         await open_session(node, None)  # Older versions of the command send no environment.
 
 
-@pytest.mark.limits(api=ApiLimits(session_poll_interval=0.02))
+@pytest.mark.limits(sessions=SessionLimits(session_poll_interval=0.02))
 async def test_the_environment_of_a_killed_command_is_forgotten(world: World) -> None:
     body = {"private": [LISTS], "environ": {"TOKEN": "k1lled"}}
     async with world.node() as node:
@@ -111,11 +111,11 @@ def environments_in_memory(token: str = "k1lled") -> int:
 
 def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -> None:
     now = 0.0
-    sessions = SessionRegistry(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
+    sessions = SessionRegistry(setup=lambda: None, api=None, monotonic=lambda: now, limits=SessionLimits())
     session = sessions.open(None, "", client_env=ClientEnvironment({"TOKEN": "t0ken"}, Patterns("*")))
-    now = ApiLimits().session_idle_timeout - 1
+    now = SessionLimits().session_idle_timeout - 1
     sessions.find(session.token)
-    now += ApiLimits().session_idle_timeout - 1
+    now += SessionLimits().session_idle_timeout - 1
     sessions.open(None, "")
     assert session.client_env is not None
     now += 2

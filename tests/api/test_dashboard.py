@@ -15,8 +15,8 @@ from p2pmods.api.dashboard import STATIC_FILES, DashboardKeys
 from p2pmods.api.limits import ApiLimits
 from p2pmods.control.running_node_commands import NodeCommands
 from p2pmods.control.store_reports import MAX_LISTED
-from p2pmods.fetch import recent_projects
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.projects import registry
 from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.limits import UpstreamLimits
@@ -264,6 +264,6 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
 @pytest.mark.parametrize("content", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
 async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, content: bytes) -> None:
     (tmp_path / "node").mkdir()
-    (tmp_path / "node" / recent_projects.FILE_NAME).write_bytes(content)
+    (tmp_path / "node" / registry.FILE_NAME).write_bytes(content)
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"] == []

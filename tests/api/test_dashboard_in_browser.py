@@ -15,11 +15,11 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.wait import WebDriverWait
 
-from p2pmods.api.go_sessions import GoSessions
-from p2pmods.api.session_stats import SessionStats
 from p2pmods.buildcache.service import BuildCache
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.projects.go_sessions import GoSessions
+from p2pmods.projects.session_stats import SessionStats
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.api import test_go_sessions as plain
 from tests.mesh.test_private_swarms import OFFICE

@@ -14,9 +14,9 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.api import client_process, go_sessions
-from p2pmods.api.limits import ApiLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.projects import client_process, go_sessions
+from p2pmods.projects.limits import SessionLimits
 from p2pmods.testing import upstream_faults
 from tests.api.test_client_env import environments_in_memory
 from tests.fetch.test_prefetch import MODULES, sums
@@ -180,7 +180,7 @@ async def test_go_sum_is_used_even_if_the_environment_is_unreadable(world, monke
         assert "pin" in [evidence["kind"] for evidence in (await node.why(WIDGET))["files"][-1]["evidence"]]
 
 
-@pytest.mark.limits(api=ApiLimits(identify_timeout=600))
+@pytest.mark.limits(sessions=SessionLimits(identify_timeout=600))
 async def test_verified_files_do_not_wait_for_a_hanging_project_directory(world, monkeypatch):
     released, reading = threading.Event(), go_sessions.read_sums
     monkeypatch.setattr(go_sessions, "read_sums", lambda paths: released.wait(60) and reading(paths))
@@ -191,7 +191,7 @@ async def test_verified_files_do_not_wait_for_a_hanging_project_directory(world,
         await node.wait_proven()
         with trio.fail_after(30):
             await go(node, directory, "mod download")
-    world.limits = replace(world.limits, api=ApiLimits(identify_timeout=0.1))
+    world.limits = replace(world.limits, sessions=SessionLimits(identify_timeout=0.1))
     async with world.node() as node:
         with trio.fail_after(30):
             await go(node, project(world, [world.publish(MODULES[0])], "not held"), "mod download")
@@ -262,7 +262,7 @@ async def test_reused_port_is_attributed_to_the_new_command(world):
 
 @on_linux
 @pytest.mark.usefixtures("always_identify_clients")
-@pytest.mark.limits(api=ApiLimits(identify_timeout=600))
+@pytest.mark.limits(sessions=SessionLimits(identify_timeout=600))
 async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     async def expect(directory, status):
         assert await request_as_process(node, directory) == status
@@ -272,7 +272,7 @@ async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
         async with trio.open_nursery() as nursery:
             for case in [(matching, 200), (mismatching, 403)] * 100:
                 nursery.start_soon(expect, *case)
-        assert len(await commands(node)) == ApiLimits().max_recent_commands
+        assert len(await commands(node)) == SessionLimits().max_recent_commands
 
 
 @on_linux

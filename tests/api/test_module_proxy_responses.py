@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.api.module_proxy_responses import failure_response
-from p2pmods.api.session_stats import SessionStats
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
+from p2pmods.projects.session_stats import SessionStats
 from p2pmods.upstream.errors import NotOnAnyProxy, Unreachable
 from tests.privacy import FixedPrivacy
 

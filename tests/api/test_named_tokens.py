@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Literal
 import pytest
 import structlog
 
-from p2pmods.api.client_process import GoProcesses
 from p2pmods.config.tokens import Token, editing_tokens, hash_secret, new_secret
 from p2pmods.errors import UserError
 from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.projects.client_process import GoProcesses
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.limits import StoreLimits

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from p2pmods.api import go_sessions
 from p2pmods.api.module_proxy_responses import refusal_zip
 from p2pmods.errors import Refused
 from p2pmods.fetch.limits import PolicyLimits
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.projects import go_sessions
 from p2pmods.testing.upstream_faults import send
 from tests.api.test_go_sessions import go, project
 from tests.fetch.test_upstream_block_check import MALWARE, download, let_a_day_pass, open_alarms

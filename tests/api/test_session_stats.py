@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.api import session_stats
-from p2pmods.api.session_stats import SessionStats
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.projects import session_stats
+from p2pmods.projects.session_stats import SessionStats
 from p2pmods.trust.evidence import SourceKind
 from tests.privacy import FixedPrivacy
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.api.limits import ApiLimits
-from p2pmods.api.sessions import SessionRegistry
+from p2pmods.projects.limits import SessionLimits
+from p2pmods.projects.sessions import SessionRegistry
 
 
 @pytest.mark.parametrize(
@@ -21,12 +21,12 @@ from p2pmods.api.sessions import SessionRegistry
     ],
 )
 def test_only_an_exact_token_matches(first: str, found: bool) -> None:
-    sessions = SessionRegistry(setup=lambda: "other", api="s3cret", monotonic=lambda: 0.0, limits=ApiLimits())
+    sessions = SessionRegistry(setup=lambda: "other", api="s3cret", monotonic=lambda: 0.0, limits=SessionLimits())
     assert (sessions.find(first) is not None) is found
 
 
 def test_closed_sessions_token_is_invalid() -> None:
-    sessions = SessionRegistry(setup=lambda: None, api=None, monotonic=lambda: 0.0, limits=ApiLimits())
+    sessions = SessionRegistry(setup=lambda: None, api=None, monotonic=lambda: 0.0, limits=SessionLimits())
     session = sessions.open(None, "")
     access = sessions.find(session.token)
     assert access is not None

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.api.build_processes import BuildScanner
 from p2pmods.buildcache.service import BuildCache
+from p2pmods.projects.build_processes import BuildScanner
 from tests.buildcache.team import NodeActivity, Team
 from tests.world import open_cluster
 

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from p2pmods.api.build_processes import BuildScanner, caches_in_use
-from p2pmods.api.client_process import find_process_using_token, is_alive, parent_editor
+from p2pmods.projects.build_processes import BuildScanner, caches_in_use
+from p2pmods.projects.client_process import find_process_using_token, is_alive, parent_editor
 from p2pmods.system.files import network_file_system_type
 from tests.polling import wait_until_sync
 

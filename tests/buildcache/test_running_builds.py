@@ -16,14 +16,14 @@ from subprocess import PIPE
 import pytest
 import trio
 
-from p2pmods.api.build_processes import caches_in_use
-from p2pmods.api.build_start_detector import PollingWatcher, open_watcher, wait_for_file
 from p2pmods.buildcache.go_build_query import compiles, describe_build
 from p2pmods.buildcache.gocache import SUBDIRECTORIES, GoCache
 from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.config.build_cache_switch import FILE_NAME, enable
 from p2pmods.errors import UserError
 from p2pmods.gocmd.arguments import GoCommand
+from p2pmods.projects.build_processes import caches_in_use
+from p2pmods.projects.build_start_detector import PollingWatcher, open_watcher, wait_for_file
 from p2pmods.protocol.buildcache import STDLIB, CompiledPackage
 from tests.buildcache.team import GO, HIGH, SHARED, wait_for_go
 

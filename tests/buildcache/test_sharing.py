@@ -13,7 +13,6 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.api.build_processes import caches_in_use
 from p2pmods.buildcache import gocache
 from p2pmods.buildcache.go_build_query import Build
 from p2pmods.buildcache.limits import BuildCacheLimits
@@ -22,6 +21,7 @@ from p2pmods.buildcache.teammate_client import BuildCacheClient
 from p2pmods.config.build_cache_switch import disable
 from p2pmods.errors import MalformedData, PeerRefused
 from p2pmods.mesh.links.tls_sockets import SecureSocket
+from p2pmods.projects.build_processes import caches_in_use
 from p2pmods.protocol.buildcache import GetCompiled, unpack_attestations
 from p2pmods.protocol.wire.frames import FrameDecoder, FrameKind
 from tests.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, wait_for_go

@@ -24,7 +24,6 @@ from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command
 from p2pmods.cli.client.port_holder import describe_process_on
 from p2pmods.cli.commands.run import _project
-from p2pmods.cli.go.required_files import find_required_files
 from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
 from p2pmods.config.data_directory import NODE_FILE
@@ -34,6 +33,7 @@ from p2pmods.gocmd.project import find_go_files, read_sums
 from p2pmods.gocmd.toolchain_selection import LocalGo, needed_toolchain, toolchain_module
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
+from p2pmods.projects.required_files import find_required_files
 from p2pmods.store.datadir.fs import remove_tree
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
 from p2pmods.store.limits import StoreLimits

@@ -11,10 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from p2pmods.api.client_process import is_alive
 from p2pmods.cli.run_child import NoSuchProgram, execute, find_program
 from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.gocmd.run_go import find_go
+from p2pmods.projects.client_process import is_alive
 from p2pmods.system.programs import invocation, look_path
 from tests.polling import wait_until_sync
 from tests.scripts import script

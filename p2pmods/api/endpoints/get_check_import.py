@@ -10,27 +10,27 @@ import trio
 
 from p2pmods.api.endpoints.endpoint import Endpoint
 from p2pmods.api.module_proxy_responses import NO_STORE
-from p2pmods.api.sessions import Access
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.control.commands import MAX_MODULES, BadRequest, parse_body, parse_modules
 from p2pmods.control.get_and_check import parse_file_key
 from p2pmods.control.importing import ImportJob
 from p2pmods.errors import printable
 from p2pmods.httpd.message import Response
+from p2pmods.projects.sessions import Access
 from p2pmods.upstream.proxy.client_env import parse_environ
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from p2pmods.api.build_watcher import BuildWatcher
     from p2pmods.api.bulk_fetch import BulkFetch
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.api.sessions import Session, SessionRegistry
     from p2pmods.config.privacy import Privacy
     from p2pmods.control.get_and_check import FileCommands
     from p2pmods.control.importing import Importer
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Request
+    from p2pmods.projects.build_watcher import BuildWatcher
+    from p2pmods.projects.sessions import Session, SessionRegistry
     from p2pmods.reports.modules import ImportPlanReport, ImportReport, LocationsReport, ProveReport
     from p2pmods.reports.sessions import CompiledCounts
 

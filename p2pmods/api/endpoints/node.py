@@ -14,13 +14,13 @@ from p2pmods.control.commands import COMMANDS, CommandRequest
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.config import Config
     from p2pmods.control.commands import Command, SwarmControl
     from p2pmods.control.running_node_commands import NodeCommands
-    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.httpd.message import Request
+    from p2pmods.projects.go_sessions import GoSessions
+    from p2pmods.projects.registry import Projects
     from p2pmods.reports.cli_json_output import SettingReport
     from p2pmods.reports.dashboard import LiveReport, ProjectsReport
 

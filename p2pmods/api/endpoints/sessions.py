@@ -21,16 +21,16 @@ from p2pmods.store.free_space import using_reserved_space
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
 
 if TYPE_CHECKING:
-    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.api.sessions import Session, SessionRegistry
     from p2pmods.config.privacy import Privacy
     from p2pmods.control.commands import SwarmControl
     from p2pmods.control.get_and_check import FileCommands
     from p2pmods.control.running_node_commands import NodeCommands
-    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.patterns import PathMatcher
     from p2pmods.httpd.message import Request
+    from p2pmods.projects.go_sessions import GoSessions
+    from p2pmods.projects.registry import Projects
+    from p2pmods.projects.sessions import Session, SessionRegistry
     from p2pmods.reports.sessions import OpenedSession, ProgressReport, ProviderCounts, ServedReport, SessionReport
 
 MAX_PATTERN_LISTS: Final = 10  # lists of private patterns in one request

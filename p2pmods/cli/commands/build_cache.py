@@ -177,8 +177,8 @@ def turn_on(data: Path, rollback: Rollback, *, trimpath: bool) -> None:
 
 def undo(data: Path) -> str:
     """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
-    from p2pmods.api.build_processes import caches_in_use
     from p2pmods.buildcache.index import BuildCacheIndex
+    from p2pmods.projects.build_processes import caches_in_use
 
     if added_trimpath := wrote_trimpath(data):
         remove_trimpath(goflags_edit(data), os.environ)

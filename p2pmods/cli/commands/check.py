@@ -19,7 +19,6 @@ from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
-from p2pmods.cli.go.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.tempdirs import scratch_directory
@@ -34,6 +33,7 @@ from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.policy.rule_warnings import rule_warnings
+from p2pmods.projects.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.pinned import pinned_path

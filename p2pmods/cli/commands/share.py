@@ -14,12 +14,12 @@ from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.get import get
-from p2pmods.cli.go.required_files import installed_go
 from p2pmods.cli.terminal.output import echo, plural, size, table, with_retry_hint
 from p2pmods.errors import UsageError, UserError, describe_error, printable
 from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.version_list import parse_list
+from p2pmods.projects.required_files import installed_go
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -12,9 +12,9 @@ import tempfile
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.client_process import GoProcesses, read_go_command
 from p2pmods.gocmd.run_go import GO_TIMEOUT, find_real_go
 from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
+from p2pmods.projects.client_process import GoProcesses, read_go_command
 from p2pmods.system.programs import invocation
 
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.go.required_files import no_project_error, required_toolchain
 from p2pmods.cli.modules.targets import LATEST, split_target
 from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
 from p2pmods.gocmd.project import find_go_files, load_go_mod, read_sums
@@ -16,6 +15,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, 
 from p2pmods.gomod.paths import check_path, module_path_prefixes, split_path_version
 from p2pmods.gomod.semver import canonical
 from p2pmods.gomod.version_query import is_list_query
+from p2pmods.projects.required_files import no_project_error, required_toolchain
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

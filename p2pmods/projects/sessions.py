@@ -19,19 +19,20 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from p2pmods.api.session_stats import SessionStats
 from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.errors import HashMismatch
+from p2pmods.projects.session_stats import SessionStats
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.api.limits import ApiLimits
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.fetch.prefetch import PrefetchPlan
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.fetch_result import FetchFailed, FetchResult
+    from p2pmods.projects.limits import SessionLimits
+    from p2pmods.upstream.prefix_search import PrefixSearch
     from p2pmods.upstream.proxy.client_env import ClientEnvironment
 
 
@@ -48,6 +49,7 @@ class Session:
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free
     client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
     prefetch_plan: PrefetchPlan | None = None
+    prefix_search: PrefixSearch | None = None  # set for an identified `go` command
     is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
     reports_failures: bool = False  # the command prints failures when it ends, so responses omit the reason
     falls_back: bool = False  # a `|` follows the node in its GOPROXY, so it tries the next proxy after any error
@@ -134,7 +136,12 @@ class SessionRegistry:
     """
 
     def __init__(
-        self, *, setup: Callable[[], str | None], api: str | None, monotonic: Callable[[], float], limits: ApiLimits
+        self,
+        *,
+        setup: Callable[[], str | None],
+        api: str | None,
+        monotonic: Callable[[], float],
+        limits: SessionLimits,
     ) -> None:
         """`setup` returns the current token of `p2pmods setup --strict`, if any."""
         self._monotonic = monotonic

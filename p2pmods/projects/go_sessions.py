@@ -13,27 +13,16 @@ request waits until the identification has finished or timed out.
 from __future__ import annotations
 
 import os
+import re
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
 import trio
 
-from p2pmods.api.client_process import (
-    GoProcesses,
-    find_process_using_token,
-    has_fallback,
-    is_alive,
-    parent_editor,
-    read_go_command,
-)
-from p2pmods.api.prefix_searches import PrefixSearches
-from p2pmods.api.project_read_threads import ProjectReader
-from p2pmods.api.session_stats import SessionStats
-from p2pmods.api.sessions import Access, Session
 from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.errors import P2pmodsError, printable
@@ -41,7 +30,19 @@ from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gocmd.project import read_sums
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.h1 import GoSum
+from p2pmods.projects.client_process import (
+    GoProcesses,
+    find_process_using_token,
+    has_fallback,
+    is_alive,
+    parent_editor,
+    read_go_command,
+)
+from p2pmods.projects.project_read_threads import ProjectReader
+from p2pmods.projects.session_stats import SessionStats
+from p2pmods.projects.sessions import Access, Session
 from p2pmods.store.datadir.node_leases import NodeLease
+from p2pmods.upstream.prefix_search import PrefixSearch
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -50,17 +51,17 @@ if TYPE_CHECKING:
 
     from psutil import Process
 
-    from p2pmods.api.limits import ApiLimits
-    from p2pmods.api.sessions import SessionRegistry
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
-    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gocmd.arguments import GoCommand
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Request
     from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
+    from p2pmods.projects.limits import SessionLimits
+    from p2pmods.projects.registry import Projects
+    from p2pmods.projects.sessions import SessionRegistry
     from p2pmods.reports.build_cache import CommandPackagesSection
     from p2pmods.reports.sessions import CommandReport, ProviderCounts
 
@@ -113,7 +114,7 @@ class GoSessions:
         environ: Mapping[str, str],
         nursery: Tasks,
         classify_peers: Callable[[Collection[str]], ProviderCounts],
-        limits: ApiLimits,
+        limits: SessionLimits,
     ) -> None:
         self._limits = limits
         self._registry = registry
@@ -127,7 +128,6 @@ class GoSessions:
         self._search_limiter = trio.CapacityLimiter(1)
         self._read_limiter = trio.CapacityLimiter(16)  # separate from the store's threads, as a read may hang
         self._project_reader = ProjectReader(limits)
-        self.searches = PrefixSearches()
         self._clients: WeakKeyDictionary[SocketEndpoints, Client] = WeakKeyDictionary()
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
@@ -221,11 +221,16 @@ class GoSessions:
         if session.private:
             await trio.to_thread.run_sync(self._privacy.remember, session.private)
         self._record_command(process, session, command, editor)
-        session.stats.record_targets(command.targets if command.name in ("get", "install", "run") else ())
+        targets = command.targets if command.name in ("get", "install", "run") else ()
+        session.stats.record_targets(targets)
         plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
         plan.downloads_all = command.name == "mod download"
         session.prefetch_plan = None if session.is_offline else plan
-        self.searches.add(session, command)
+        session.prefix_search = PrefixSearch(
+            targets,
+            has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
+            is_listed=partial(_is_listed, ref(session)),
+        )
         self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)
         await self._project_reader.wait_briefly(command.directory, has_go_sum)
         self._sessions[process, run_session] = session  # Only now may the process's other connections proceed.
@@ -378,3 +383,12 @@ def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
             lines = read_sums(files.sums).hashes.items()
             return files, GoSum({name: h1 for name, h1 in lines if h1.endswith("=")})
     return files, None
+
+
+def _is_listed(reference: ref[Session], path: str, version: str | None) -> bool:
+    session = reference()
+    if session is None or session.pins is None:
+        return False
+    if version is not None:
+        return (path, f"{version}/go.mod") in session.pins.hashes
+    return any(listed == path for listed, _ in session.pins.hashes)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from p2pmods.api.limits import ApiLimits
+    from p2pmods.projects.limits import SessionLimits
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ class _Directory:
 class ProjectReader:
     """Reads project files in a separate thread pool, so that blocked reads cannot starve the store."""
 
-    def __init__(self, limits: ApiLimits) -> None:
+    def __init__(self, limits: SessionLimits) -> None:
         self._limits = limits
         self._threads = trio.CapacityLimiter(limits.max_project_threads)
         self._directories: WeakValueDictionary[Path, _Directory] = WeakValueDictionary()

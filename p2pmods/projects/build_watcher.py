@@ -18,9 +18,6 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.api.build_processes import BuildScanner, temporary_directory, wait_for_exit
-from p2pmods.api.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
-from p2pmods.api.client_process import is_alive
 from p2pmods.buildcache.command_history import Period
 from p2pmods.buildcache.go_build_query import NoCache, NotShared, describe_build
 from p2pmods.buildcache.service import BuildProcess
@@ -29,18 +26,21 @@ from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.errors import StoreError, UserError, leaf_exceptions
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.settings import GoSettings
+from p2pmods.projects.build_processes import BuildScanner, temporary_directory, wait_for_exit
+from p2pmods.projects.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
+from p2pmods.projects.client_process import is_alive
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.api.build_processes import RunningBuild
-    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.buildcache.go_build_query import Build
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.self_address import SelfAddresses
+    from p2pmods.projects.build_processes import RunningBuild
+    from p2pmods.projects.go_sessions import GoSessions
     from p2pmods.reports.sessions import CompiledCounts
 
 log = structlog.get_logger()

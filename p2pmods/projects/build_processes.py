@@ -13,7 +13,10 @@ from typing import TYPE_CHECKING, Final
 import psutil
 import trio
 
-from p2pmods.api.client_process import (
+from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, untrusted_reason
+from p2pmods.buildcache.go_build_query import RECOMPILE_MARKER, compiles
+from p2pmods.gocmd.arguments import GO_PROGRAM_NAME
+from p2pmods.projects.client_process import (
     PROCESS_ERRORS,
     go_executable,
     is_alive,
@@ -21,9 +24,6 @@ from p2pmods.api.client_process import (
     process_name,
     read_go_command,
 )
-from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, untrusted_reason
-from p2pmods.buildcache.go_build_query import RECOMPILE_MARKER, compiles
-from p2pmods.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -1,0 +1,8 @@
+"""The `go` commands that run on this machine, and the projects that they build.
+
+A session holds what the node knows about one command (`sessions.py`, `session_stats.py`). `go_sessions.py` opens one
+for each local `go` process that connects, using `client_process.py` and `project_read_threads.py`.
+`build_watcher.py` finds the builds that never connect, using `build_processes.py` and `build_start_detector.py`.
+
+Both add projects to `registry.py`. `required_files.py` lists the files that a project needs.
+"""
