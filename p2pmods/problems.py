@@ -18,6 +18,7 @@ class Code(StrEnum):
 
     TURNED_OFF = "turned-off"  # The user has turned a feature off.
     METERED = "metered"  # Uploads are suspended on a metered connection.
+    NO_SPACE = "no-space"  # The disk or the cache has no room for more files.
     OTHER_SECRET = "other-secret"  # noqa: S105 (The node at an address does not have this swarm's secret.)
     LAN_BLOCKED = "lan-blocked"  # macOS seems to deny access to the local network.
     CERTIFICATE_UNTRUSTED = "certificate-untrusted"

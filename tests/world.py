@@ -171,6 +171,7 @@ class World:
             "module_cache": "off",
             "gopath": str(self.directory / "gopath"),
             "mesh": False,
+            "replicate": "off",  # Background downloads would make the upstream's request counts depend on timing.
             **settings,
         }
         parsed = {key: flags.pop(key) for key, value in settings.items() if isinstance(value, DiskLimit)}

@@ -15,12 +15,11 @@ from p2pmods.mesh.report import mesh_report, peer_reports
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
-    from pathlib import Path
 
     from p2pmods.api.access_log import AccessLog
     from p2pmods.api.response_counts import ResponseCounts
+    from p2pmods.control.store_commands import StoreCommands
     from p2pmods.fetch.recent_failures import RecentFailures
-    from p2pmods.httpd.certificate import ServerCertificate
     from p2pmods.httpd.server import Server
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.reports.build_cache import BuildCacheTraffic
@@ -55,42 +54,25 @@ def _failure_reason(status: int | None) -> str:
     return _FAILURE_REASONS.get(status, "server_error" if status >= 500 else "other")
 
 
+@dataclass(eq=False, kw_only=True)
 class Metrics:
-    """A Prometheus collector for the store, the server, the upstream, the checksum database and the meshes."""
+    """The node's metrics. Each field is a component, or a function that returns its current statistics.
 
-    def __init__(
-        self,
-        store: Callable[[], StoreStatistics],
-        servers: Mapping[str, tuple[Server, ResponseCounts]],
-        upstream: Callable[[], UpstreamStatistics],
-        sumdb: Callable[[], SumdbStatistics],
-        unproven: Callable[[], int | None],
-        meshes: Callable[[], Sequence[Mesh]],
-        compiled: Callable[[], BuildCacheTraffic],
-        failures: RecentFailures,
-        unstored: Callable[[], int],
-        *,
-        data: Path,
-        certificate: ServerCertificate | None,
-        access_log: AccessLog | None,
-        bucket: Callable[[], BucketReport | None],
-    ) -> None:
-        """`servers` is keyed by scheme. `meshes` returns the mesh of each swarm. `unstored` counts files served but
-        not cached. `data` is the data directory.
-        """
-        self._data = data
-        self._bucket = bucket
-        self._certificate = certificate
-        self._access_log = access_log
-        self._failures = failures
-        self._unstored = unstored
-        self._store = store
-        self._servers = servers
-        self._upstream = upstream
-        self._sumdb = sumdb
-        self._unproven = unproven
-        self._meshes = meshes
-        self._compiled = compiled
+    `servers` is keyed by scheme. `unstored` counts the files that were served but not cached.
+    """
+
+    commands: StoreCommands
+    servers: Mapping[str, tuple[Server, ResponseCounts]]
+    upstream: Callable[[], UpstreamStatistics]
+    sumdb: Callable[[], SumdbStatistics]
+    meshes: Callable[[], Sequence[Mesh]]
+    compiled: Callable[[], BuildCacheTraffic]
+    failures: RecentFailures
+    unstored: Callable[[], int]
+    bucket: Callable[[], BucketReport | None]
+    access_log: AccessLog | None
+
+    def __post_init__(self) -> None:
         # A counter must not decrease when the node leaves a swarm or a team rotates its secret, so the counts of the
         # meshes that have stopped since an earlier scrape are kept.
         self._scraped_meshes: set[Mesh] = set()
@@ -108,9 +90,9 @@ class Metrics:
         """Yield the metric families. prometheus_client calls this."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        store, upstream, sumdb = self._store(), self._upstream(), self._sumdb()
-        servers = [server.statistics() for server, _ in self._servers.values()]
-        unproven = self._unproven()
+        store, upstream, sumdb = self.commands.store.statistics(), self.upstream(), self.sumdb()
+        servers = [server.statistics() for server, _ in self.servers.values()]
+        unproven = self.commands.unproven()
         gauges = {
             "held_modules": ("Module versions in the cache, including those with only a go.mod file", store.modules),
             "held_files": ("Files in the cache", store.files),
@@ -157,6 +139,29 @@ class Metrics:
         yield from self._operating_metrics()
         yield from self._failure_metrics(upstream)
         yield from self._mesh_metrics(store)
+        yield from self._project_metrics()
+
+    def _project_metrics(self) -> Iterator[Any]:
+        """Yield totals only. The metrics can be read without a token, so they must not name a project."""
+        from prometheus_client.core import GaugeMetricFamily
+
+        if (summary := self.commands.project_summary) is None:
+            return
+        gauges = {
+            "projects": ("Known projects on this machine", summary["count"]),
+            "projects_ready": ("Known projects that can build offline", summary["ready"]),
+            "projects_single_copy": ("Announced projects that need a file that no teammate has", summary["single"]),
+            "project_min_copies": (
+                "Fewest complete copies of any announced project (-1 if none is announced)",
+                summary["min_copies"] or -1,
+            ),
+            "project_min_online_copies": (
+                "Fewest complete online copies of any announced project (-1 if none is announced)",
+                summary["min_online"] or -1,
+            ),
+        }
+        for name, (text, value) in gauges.items():
+            yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
 
     def _response_metrics(self) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
@@ -170,7 +175,7 @@ class Metrics:
             "Time from a request to the last byte of its response, excluding requests under /-/",
             labels=["listener"],
         )
-        for scheme, (server, counts) in self._servers.items():
+        for scheme, (server, counts) in self.servers.items():
             # Responses from the fast path are sent from memory, without waiting, and are not timed.
             fast = server.statistics().prerendered
             for status, count in sorted({**counts.statuses, 200: counts.statuses[200] + fast}.items()):
@@ -185,22 +190,22 @@ class Metrics:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
         with suppress(OSError):
-            disk = disk_usage(self._data)
+            disk = disk_usage(self.commands.store.data)
             yield GaugeMetricFamily("p2pmods_disk_free_bytes", "Free space on the data directory's disk", disk.free)
             yield GaugeMetricFamily("p2pmods_disk_size_bytes", "Size of the data directory's disk", disk.total)
-        if self._certificate is not None:
+        if (https := self.commands.https_report()) is not None:
             yield GaugeMetricFamily(
                 "p2pmods_tls_certificate_expiry_timestamp_seconds",
                 "Unix time at which the HTTPS certificate expires",
-                self._certificate.expires_at(),
+                https["expires"],
             )
-        if self._access_log is not None:
+        if self.access_log is not None:
             yield CounterMetricFamily(
                 "p2pmods_access_log_dropped_lines",
                 "Lines that could not be written to the access log",
-                self._access_log.dropped,
+                self.access_log.dropped,
             )
-        if (bucket := self._bucket()) is not None:
+        if (bucket := self.bucket()) is not None:
             yield from self._bucket_metrics(bucket)
 
     def _bucket_metrics(self, bucket: BucketReport) -> Iterator[Any]:
@@ -236,14 +241,14 @@ class Metrics:
                 "Failed upstream requests, excluding 404 and 410 responses",
                 sum(host.errors for host in upstream.hosts),
             ),
-            "uncached_files": ("Files that were served but could not be cached", self._unstored()),
+            "uncached_files": ("Files that were served but could not be cached", self.unstored()),
         }
         for name, (text, value) in counters.items():
             yield CounterMetricFamily(f"p2pmods_{name}", text, value)
         failed = CounterMetricFamily(
             "p2pmods_failed_requests", "Requests that no source could serve", labels=["reason"]
         )
-        for verdict, count in self._failures.totals.items():
+        for verdict, count in self.failures.totals.items():
             failed.add_metric([verdict.name.lower()], count)
         yield failed
         reasons = Counter(dict.fromkeys(("no_response", "server_error", *_FAILURE_REASONS.values(), "other"), 0))
@@ -261,7 +266,7 @@ class Metrics:
         """Yield the metrics of all swarms together. A machine that is in several swarms counts as one peer."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        meshes = self._meshes()
+        meshes = self.meshes()
         reports = list(map(mesh_report, meshes))
         peers = [(mesh, peer) for mesh in meshes for peer in peer_reports(mesh)]
         online = [(mesh, peer["node_id"]) for mesh, peer in peers if peer["state"] in ONLINE_STATES]
@@ -294,7 +299,7 @@ class Metrics:
         self._scraped_meshes, totals = set(meshes), deepcopy(self._stopped_totals)
         for report in reports:
             totals.add(report)
-        compiled = self._compiled()
+        compiled = self.compiled()
         counters = {
             "given_files": ("Files uploaded to peers", store.uploaded_since_start.files),
             "given_bytes": ("Bytes uploaded to peers", store.uploaded_since_start.bytes),

@@ -21,7 +21,7 @@ from p2pmods.suggested_commands import suggest
 # The sections of `--help`. A command that is in none of them is listed in the last one.
 SECTIONS: Final = {
     "Get started": ("init", "join", "status", "open", "doctor", "uninstall"),
-    "Build": ("run", "get", "check", "export", "import"),
+    "Build": ("run", "projects", "get", "check", "export", "import"),
     "Share": ("swarm", "token", "build-cache", "publish", "share", "pause", "resume"),
     "Inspect": ("peers", "offered", "why", "alarms", "logs", "config", "version"),
     "Manage": ("up", "stop", "restart", "service", "setup", "rm", "verify", "hash", "demo", "help"),
@@ -707,6 +707,7 @@ def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
     show_help(ctx, command)
 
 
+app.add_command(command_groups.projects)
 app.add_command(command_groups.swarm)
 app.add_command(command_groups.token)
 app.add_command(command_groups.build_cache)

@@ -1,4 +1,4 @@
-"""The flags and help of the command groups: `swarm`, `token`, `build-cache`, `alarms` and `service`. See `app.py`."""
+"""The flags and help of the command groups, such as `swarm` and `service`. See `app.py`."""
 
 from __future__ import annotations
 
@@ -301,6 +301,63 @@ def build_cache_status(data: Path | None, as_json: bool) -> None:
     from p2pmods.cli.commands.build_cache import status
 
     status(data, as_json=as_json)
+
+
+@click.group(cls=CommandGroup, invoke_without_command=True)
+@data_option
+@json_option
+@click.pass_context
+def projects(ctx: click.Context, data: Path | None, as_json: bool) -> None:
+    """List, add and remove the projects that are kept buildable.
+
+    The node learns of a project when you build it, and keeps the modules that it needs until 30 days after its last
+    use. In a team, teammates keep copies too. Without a subcommand, shows whether each project can build offline and
+    how many complete copies the team has.
+
+    Examples:
+      p2pmods projects
+      p2pmods projects add ~/src/api
+    """
+    from p2pmods.cli.commands.projects import show
+
+    if ctx.invoked_subcommand is None:
+        show(data, as_json=as_json)
+    ctx.default_map = {name: {"data": data} for name in projects.commands}
+
+
+@projects.command(name="add")
+@click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
+@click.option("--local", "is_local", is_flag=True, help="Do not tell teammates which modules the project needs.")
+@data_option
+def projects_add(directory: Path, is_local: bool, data: Path | None) -> None:
+    """Keep a project buildable, even if you do not build it.
+
+    Adds the project in DIR (default: the current directory). It stays on the list until you remove it.
+
+    Examples:
+      p2pmods projects add
+      p2pmods projects add ~/src/prototype --local
+    """
+    from p2pmods.cli.commands.projects import add
+
+    add(directory, data, is_local=is_local)
+
+
+@projects.command(name="remove")
+@click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
+@data_option
+def projects_remove(directory: Path, data: Path | None) -> None:
+    """Stop keeping a project's modules.
+
+    Removes the project in DIR (default: the current directory). Building it does not add it again. Its modules stay
+    in the cache until they are evicted.
+
+    Examples:
+      p2pmods projects remove ~/src/old
+    """
+    from p2pmods.cli.commands.projects import remove
+
+    remove(directory, data)
 
 
 @click.group(cls=AlarmGroup, invoke_without_command=True)

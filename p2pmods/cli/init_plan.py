@@ -16,6 +16,7 @@ from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import NO_PATTERNS
+from p2pmods.config.values import Replicate
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.problems import HINT
@@ -102,8 +103,14 @@ class Plan:
                 yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}{scope}."
             elif wanted.patterns != current.patterns:
                 yield f"Share {shared} with team {wanted.name}."
-            elif wanted != current:
+            elif replace(wanted, replicates=current.replicates) != current:
                 yield f"Update team {wanted.name} from this invite."
+            setting = self.service.config.replicate
+            if (current is None or wanted.replicates != current.replicates) and setting in (None, Replicate.TEAM):
+                yield (
+                    "Tell teammates which modules your projects need, and keep copies of theirs, so that builds work "
+                    "while a teammate is offline (--replicate own keeps only yours)."
+                )
         if self.public is False:
             yield "Leave the public swarm, so that only teammates can connect (--public stays in it)."
         elif self.public or (self.team is None and self.service.is_needed and _is_open(self.service.config)):
@@ -200,6 +207,7 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
     memberships = read_memberships(config)
     current, joined = memberships.teams.get(wanted.name), memberships.joined.get(wanted.name)
     wanted = memberships.with_team(wanted).teams[wanted.name]
+    wanted = replace(wanted, replicates=wanted.replicates or config.replicate is None)
     change = TeamChange(wanted, current, joined, tuple(notes))
     if not asks or not wanted.all_patterns:
         return change

@@ -89,6 +89,7 @@ def team_to_join(directory: Path, invite_text: str) -> PrivateSwarm:
         raise OutdatedInvite(old)
     if old is not None:  # An invite has no patterns if it is from an older version, or is `NAME:SECRET`.
         swarm = swarm.with_patterns(swarm.patterns or old.all_patterns, is_shared=not old.withheld)
+        swarm = replace(swarm, replicates=old.replicates)
     if old is None or swarm.all_patterns != old.all_patterns:
         reject_public_patterns(directory, swarm.all_patterns, os.environ)
     return swarm

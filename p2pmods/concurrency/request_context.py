@@ -49,6 +49,7 @@ class RequestContext:
     fail_fast_timeout: float = math.inf  # seconds; see `fail_fast`
     uses_reserve: bool = False  # files are stored even if the disk is low on space; see `store/free_space.py`
     may_use_vcs: bool = True  # false for a client that must not make the node run version control
+    may_prompt: bool = True  # false if no command may be run for credentials, because it might ask the user
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
@@ -67,7 +68,7 @@ class RequestContext:
         "access denied". The same goes for a client that may not use version control.
         """
         rights = None if path is None else (self.client_env_for(path), self.may_use_vcs)
-        return self.is_offline, self.fail_fast_timeout, rights
+        return self.is_offline, self.fail_fast_timeout, self.may_prompt, rights
 
 
 _DEFAULT: Final = RequestContext()
@@ -110,6 +111,11 @@ def is_command_offline() -> bool:
 def version_control(*, is_allowed: bool) -> AbstractContextManager[None]:
     """Set whether this block, and the tasks started in it, may download from version control."""
     return using_context(replace(_current.get(), may_use_vcs=is_allowed))
+
+
+def unattended() -> AbstractContextManager[None]:
+    """Keep this block, and the tasks started in it, from running version control or a credential command."""
+    return using_context(replace(_current.get(), may_use_vcs=False, may_prompt=False))
 
 
 def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:

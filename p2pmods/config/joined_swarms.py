@@ -66,7 +66,8 @@ class PrivateSwarm:
     `peers` has up to MAX_ADDRESSES addresses of teammates. `patterns` match the private module paths that the
     teammates share with each other. If the user has declined to share them, they are in `withheld` instead: they are
     still private and still part of an invite, but this machine neither serves nor requests them. A release that does
-    not know `withheld` therefore shares nothing either. The constructor raises ValueError for invalid values.
+    not know `withheld` therefore shares nothing either. `replicates` means that the user has agreed to keep the
+    team's projects. The constructor raises ValueError for invalid values.
     """
 
     name: str
@@ -74,6 +75,7 @@ class PrivateSwarm:
     peers: tuple[Address, ...] = ()
     patterns: Patterns = NO_PATTERNS
     withheld: Patterns = NO_PATTERNS
+    replicates: bool = False
 
     def __post_init__(self) -> None:
         check_patterns(str(self.all_patterns))
@@ -104,6 +106,7 @@ class PrivateSwarm:
             "peers": list(map(str, self.peers)),
             "patterns": str(self.patterns),
             **({"withheld": str(self.withheld)} if self.withheld else {}),
+            **({"replicates": True} if self.replicates else {}),
         }
 
     @classmethod
@@ -113,7 +116,8 @@ class PrivateSwarm:
             case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
                 # Earlier releases did not write these keys.
                 patterns, withheld = (check_patterns(table.get(key, "")) for key in ("patterns", "withheld"))
-                return cls(name, bytes.fromhex(secret), parse_peers(peers), patterns, withheld)
+                replicates = table.get("replicates") is True
+                return cls(name, bytes.fromhex(secret), parse_peers(peers), patterns, withheld, replicates)
         raise ValueError("a team needs a name, a secret and peers")
 
 
@@ -265,6 +269,7 @@ class Memberships:
             tuple(dict.fromkeys((*joined.peers, *team.peers)))[:MAX_ADDRESSES],
             joined.patterns if joined.all_patterns else team.patterns,
             joined.withheld,
+            joined.replicates,
         )
 
     def _joined_as(self, team: PrivateSwarm) -> PrivateSwarm | None:

@@ -426,6 +426,22 @@ class Config:
         meaning="If true, the node is a [seed](../guides/seed.md). It copies the verified modules that its peers "
         "download, so that they stay available when those peers are offline.",
     )
+    replicate: values.Replicate | None = setting(  # None means that each team's saved answer decides.
+        values.parse_replicate,
+        "team, own, off or auto",
+        default="auto",
+        option=Flag(
+            "--replicate",
+            "WHOSE",
+            "Keep the modules that projects need: 'team', 'own' or 'off'.",
+            "team after `init TEAM` or `join`, otherwise own",
+        ),
+        unset="`auto`: `team` in the teams that were set up with `init TEAM` or `join`, otherwise `own`; `off` if "
+        "the environment variable `CI` is set",
+        meaning="With `own`, the node [keeps the modules that this machine's projects need](../guides/projects.md). "
+        "With `team`, it also announces those modules to its teams and keeps copies for teammates. With `off`, it "
+        "downloads only what a command requests.",
+    )
     disk_limit: DiskLimit = setting(
         values.parse_disk_limit,
         "auto, off, a size of at least 1GB such as 20GB, or a percentage of the disk such as 10%",

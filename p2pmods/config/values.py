@@ -10,6 +10,7 @@ import ipaddress
 import os
 import re
 from dataclasses import dataclass, field
+from enum import StrEnum
 from pathlib import Path
 from typing import Final, Literal
 
@@ -153,6 +154,22 @@ def parse_bool(raw: object) -> bool:
 def parse_bool_or_auto(raw: object) -> bool | None:
     """Parse a boolean, or return None for `auto`."""
     return None if isinstance(raw, str) and raw.lower() == "auto" else parse_bool(raw)
+
+
+class Replicate(StrEnum):
+    """Whose projects a node keeps."""
+
+    TEAM = "team"
+    OWN = "own"
+    OFF = "off"
+
+
+def parse_replicate(raw: object) -> Replicate | None:
+    """Parse the `replicate` setting, or return None for `auto`."""
+    text = parse_text(raw).lower()
+    if text not in ("auto", *Replicate):
+        raise ValueError("unknown value")
+    return None if text == "auto" else Replicate(text)
 
 
 def parse_list(raw: object) -> tuple[str, ...]:

@@ -7,8 +7,9 @@ functions on the data directory. Each command returns a JSON value, and may rais
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -16,15 +17,17 @@ import trio
 
 from p2pmods.buildcache.report import build_cache_status, who_compiled
 from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.private_lists import MAX_LIST_LENGTH
+from p2pmods.config.private_lists import MAX_LIST_LENGTH, PrivateLists
 from p2pmods.config.values import PUBLIC_SWARM
 from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
 from p2pmods.control.refusal_report import refusals_report
 from p2pmods.control.store_reports import held_report, refused_report, why_report
-from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, P2pmodsError, UserError, printable
+from p2pmods.gomod.h1 import GoSum, parse_go_sum
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.policy.marks import MarkState
+from p2pmods.projects.registry import BuildSettings, Needs
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.membership.messages import MAX_REVOKED
 
@@ -36,11 +39,14 @@ if TYPE_CHECKING:
     from p2pmods.reports.dashboard import RefusedReport
     from p2pmods.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
     from p2pmods.reports.modules import RemovalReport, SearchReport, VerifyReport, WhyReport
+    from p2pmods.reports.projects import ProjectsReport
     from p2pmods.reports.refusals import RefusalsReport
     from p2pmods.reports.rotation import RotationReport
     from p2pmods.reports.status import StatusReport
 
 MAX_MODULES: Final = 100_000  # in one request
+MAX_PATTERN_LISTS: Final = 10  # lists of private patterns in one request
+MAX_TOOLCHAIN_LENGTH: Final = 200  # characters in a GOTOOLCHAIN
 
 
 class SwarmControl(Protocol):
@@ -131,9 +137,13 @@ async def _why(node: CommandTarget, request: CommandRequest) -> WhyReport:
     module = _parse_module(f"{request.query.get('module', '')}@{request.query.get('version', '')}")
     # The cooldown looks the version up in the checksum database.
     cooldown = None if node.commands.is_withheld(module.path) else await node.commands.cooldown_report(module)
-    report = await trio.to_thread.run_sync(why_report, node.commands.store, module, cooldown)
+    reports = node.commands.projects
+    projects, team = await trio.to_thread.run_sync(lambda: (reports.projects.using(module), reports.team_use(module)))
+    build = partial(why_report, node.commands.store, module, cooldown, is_needed=team is not None)
+    report = await trio.to_thread.run_sync(build)
     if report is None:
         raise UnknownModule(f"{module} is not in the cache")
+    report["projects"], report["team"] = projects, team
     report["private"] = node.commands.is_unverifiable(module.path)
     if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):
         report["compiled"] = compiled
@@ -159,8 +169,32 @@ async def _refusals(node: CommandTarget, request: CommandRequest) -> RefusalsRep
     modules, patterns = await parse_modules(request.body), request.body.get("patterns", "")
     if not isinstance(patterns, str) or len(patterns) > MAX_LIST_LENGTH:
         raise BadRequest('invalid request: "patterns" must be a list of patterns as in GOPRIVATE')
-    report = partial(refusals_report, with_projects=request.body.get("projects") is True)
-    return await trio.to_thread.run_sync(report, node.commands.store, modules, Patterns(patterns))
+    projects = node.commands.projects.projects if request.body.get("projects") is True else None
+    return await trio.to_thread.run_sync(refusals_report, node.commands.store, modules, Patterns(patterns), projects)
+
+
+@command("GET", "projects")
+async def _projects(node: CommandTarget, _request: CommandRequest) -> ProjectsReport:
+    return await node.commands.in_project_thread(node.commands.projects.report)
+
+
+@command("POST", "projects")
+async def _edit_projects(node: CommandTarget, request: CommandRequest) -> object:
+    """Add or remove a project at the user's request, or record that a command has used one."""
+    body, projects = request.body, node.commands.projects.projects
+    action, directory = body.get("action"), body.get("project")
+    if action not in ("add", "remove", "use") or not isinstance(directory, str) or not os.path.isabs(directory):  # noqa: PTH117
+        raise BadRequest('invalid request: "action" must be add, remove or use, and "project" an absolute path')
+    if action == "remove":
+        return {"removed": await node.commands.in_project_thread(partial(projects.remove, directory))}
+    settings = BuildSettings(parse_private_lists(body), str(body.get("toolchain") or "")[:MAX_TOOLCHAIN_LENGTH])
+    sums, selected = await parse_sums(body) or GoSum({}), await parse_modules(body, "selected")
+    needs = await trio.to_thread.run_sync(Needs.of, sums, selected)
+    if node.commands.privacy is not None and settings.private:
+        await trio.to_thread.run_sync(node.commands.privacy.remember, settings.private)
+    record = partial(projects.add, is_local=body.get("local") is True) if action == "add" else projects.use
+    await node.commands.in_project_thread(partial(record, directory, settings, needs))
+    return {"project": directory}
 
 
 @command("GET", "alarms")
@@ -274,6 +308,29 @@ async def parse_modules(body: dict[str, Any], name: str = "modules") -> list[Mod
         raise BadRequest(f'invalid request: "{name}" must be a list of MODULE@VERSION')
     # Parsing MAX_MODULES names takes a second.
     return await trio.to_thread.run_sync(lambda: list(map(_parse_module, names)))
+
+
+def parse_private_lists(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
+    """Parse a command's private patterns in `body`. Raises BadRequest."""
+    items, explicit = body.get("private", []), body.get("closed")
+    if not isinstance(items, list) or len(items) > MAX_PATTERN_LISTS:
+        raise BadRequest('invalid request: "private" must be a list of pattern lists')
+    try:
+        lists = tuple(map(PrivateLists.from_json, items))
+        if explicit:  # "closed" has the patterns in the command's own `private` setting
+            lists += (replace(PrivateLists.from_json({"private": explicit}), is_explicit=True),)
+    except ValueError as error:
+        raise BadRequest(str(error)) from error
+    return lists
+
+
+async def parse_sums(body: dict[str, Any]) -> GoSum | None:
+    """Parse the go.sum in `body`, if it has one. Raises BadRequest."""
+    try:
+        go_sum = body.get("go_sum")
+        return None if go_sum is None else await trio.to_thread.run_sync(parse_go_sum, str(go_sum).encode())
+    except (MalformedData, UnicodeError) as error:
+        raise BadRequest(f"{printable(str(body.get('origin') or 'go.sum'))}: {error}") from error
 
 
 def _parse_module(name: object) -> ModuleVersion:

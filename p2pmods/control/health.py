@@ -334,6 +334,19 @@ def _peer_versions(report: StatusReport) -> Iterator[Finding]:
         yield failed("versions", text, "upgrade p2pmods on those machines")
 
 
+def _projects(report: StatusReport) -> Iterator[Finding]:
+    if (projects := report.get("projects")) is None or (replication := projects["replication"]) is None:
+        return
+    if replication["code"] == Code.NO_SPACE:
+        advice = (
+            f"raise `disk_limit`, free up disk space, or remove a project with `{suggest('projects remove DIR')}`"
+        )
+        yield notice("projects", f"files that projects need are not being kept: {replication['problem']}", advice)
+    if count := projects["single"]:
+        text = f"{count:,} project{'s need' if count > 1 else ' needs'} modules that no teammate has a copy of yet"
+        yield notice("projects", text, f"stay online with a teammate until `{suggest('projects')}` shows two copies")
+
+
 def _downloads(report: StatusReport) -> Iterator[Finding]:
     if failures := [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]:
         advice = f"run `{suggest('status --verbose')}` for details"
@@ -377,5 +390,6 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_watching_lan, _discovery),
     (_in_swarm, _uploads),
     (_watching_lan, _peer_versions),
+    (_running, _projects),
     (_running, _downloads),
 )

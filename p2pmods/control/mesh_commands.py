@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.messages import Holding
+    from p2pmods.replication.seed_queue import SeedQueue
     from p2pmods.reports.dashboard import UploadTotals
     from p2pmods.reports.mesh import (
         MeshReport,
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
         SeedReport,
     )
     from p2pmods.reports.sessions import ProviderCounts
-    from p2pmods.sharing.replicator import Replicator
 
 
 class MeshCommands:
@@ -41,7 +41,7 @@ class MeshCommands:
         self._meshes = meshes
         self.problem = problem
         self.paused = False  # also applies to meshes that start later
-        self.replicator: Replicator | None = None  # set if the node is a seed
+        self.seed_queue: SeedQueue | None = None  # set if the node is a seed
 
     def _first(self) -> Mesh | None:
         return next(iter(self._meshes()), None)
@@ -90,9 +90,9 @@ class MeshCommands:
         return len(self.team_or_lan_peers(nodes))
 
     def _seed(self) -> SeedReport | None:
-        if self.replicator is None:
+        if self.seed_queue is None:
             return None
-        statistics = self.replicator.statistics()
+        statistics = self.seed_queue.statistics()
         return {"copied": statistics.copied, "waiting": statistics.waiting, "problem": statistics.problem}
 
     async def offered(self) -> OfferedReport:

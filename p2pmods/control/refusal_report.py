@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.module import FileKind
-from p2pmods.projects.registry import read_projects
-
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.gomod.patterns import Patterns
+    from p2pmods.projects.registry import Projects
     from p2pmods.reports.refusals import RefusalsReport
     from p2pmods.store.store import Store
 
 
 def refusals_report(
-    store: Store, modules: Iterable[ModuleVersion], patterns: Patterns, *, with_projects: bool
+    store: Store, modules: Iterable[ModuleVersion], patterns: Patterns, known: Projects | None
 ) -> RefusalsReport:
-    """Return the response to `POST refusals`. Blocks."""
+    """Return the response to `POST refusals`, with the `known` projects that use a refused version. Blocks."""
     saved = store.all_marks()
-    projects = read_projects(store.data) if with_projects and (saved or store.rules) else []
+    projects = known.all() if known is not None and (saved or store.rules) else []
     return {
         "refused": [
             {"module": mark.module.path, "version": mark.module.version, "reason": str(mark), "advice": mark.advice}
@@ -31,6 +29,9 @@ def refusals_report(
         "projects": [
             project.directory
             for project in projects
-            if any(key.kind is FileKind.ZIP and store.refusal(key) for key in project.needs)
+            if any(
+                need.name.endswith(".zip") and store.policy.covers(need.path) and store.refusal(need.key)
+                for need in project.build
+            )
         ],
     }

@@ -12,25 +12,23 @@ from p2pmods.buildcache.report import build_cache_status
 from p2pmods.control.store_commands import StoreCommands
 from p2pmods.control.store_reports import private_files
 from p2pmods.errors import StoreError
-from p2pmods.gomod.module import FileKind, ModuleVersion
+from p2pmods.gomod.module import FileKind
 from p2pmods.mesh.report import traffic_report
 from p2pmods.suggested_commands import current_node_selector
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
     from p2pmods.config.privacy import Privacy
     from p2pmods.control.mesh_commands import MeshCommands
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.gomod.patterns import PathMatcher
-    from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
+    from p2pmods.projects.reports import ProjectReports
     from p2pmods.reports.dashboard import LiveReport
     from p2pmods.reports.mesh import OfferedReport
-    from p2pmods.reports.modules import CooldownReport
     from p2pmods.reports.sessions import CommandReport
     from p2pmods.reports.status import StatusReport
-    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
@@ -39,38 +37,35 @@ MAX_LISTED_DOWNLOADS: Final = 10  # downloads in progress that `live` lists, zip
 
 
 class NodeCommands(StoreCommands):
-    """A running node as commands see it. See `StoreCommands` for `is_scanned` and the two callbacks."""
+    """A running node as commands see it. See `StoreCommands` for `is_scanned` and `build_status`."""
 
     def __init__(
         self,
         store: Store,
         local_files: LocalFiles,
+        projects: ProjectReports,
         *,
         privacy: Privacy,
-        prover: Prover,
         sumdb: SumdbClient,
         upstream: Upstream,
         write_behind: WriteBehind,
         mesh_commands: MeshCommands,
         is_scanned: Callable[[], bool],
         build_status: Callable[[StoreCommands], StatusReport],
-        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]],
-        module_cache: ModuleCache | None,
     ) -> None:
         super().__init__(
             store,
             local_files,
+            projects,
             privacy=privacy,
             has_sumdb=sumdb.statistics().state != "off",
             in_module_cache=local_files.in_module_cache,
             is_scanned=is_scanned,
             build_status=build_status,
-            cooldown_report=cooldown_report,
         )
         self._sumdb = sumdb
         self._upstream = upstream
         self._write_behind = write_behind
-        self._module_cache = module_cache
         self.mesh_commands = mesh_commands
 
     async def wait_written(self, timeout: float = math.inf) -> None:
@@ -124,7 +119,7 @@ class NodeCommands(StoreCommands):
             def team_for(path: str) -> str | None:
                 return next((mesh.swarm.name for mesh in teams if mesh.policy.is_team_module(path)), None)
 
-            report["private"] = await in_thread(private_files, self.store, self._module_cache, team_for)
+            report["private"] = await in_thread(private_files, self.store, self.local_files.module_cache, team_for)
             if (build_cache := await in_thread(build_cache_status, self.store.data)) is not None:
                 report["compiled"] = build_cache["own"]
         return report

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -17,10 +17,14 @@ if TYPE_CHECKING:
 
     from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.cache_contents import LocalFiles
+    from p2pmods.projects.reports import ProjectReports
     from p2pmods.reports.modules import CooldownReport, DamagedFile
+    from p2pmods.reports.projects import ProjectsSummary
     from p2pmods.reports.status import HttpsReport, StatusReport
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile, Usage
+
+T = TypeVar("T")
 
 
 async def _no_cooldown(_module: ModuleVersion) -> None:
@@ -32,20 +36,19 @@ class StoreCommands:
 
     `privacy` is None if the settings cannot be read. Counts that depend on Go's module cache
     are unknown until `is_scanned()` is true. `build_status` assembles the status report around `store_status`.
-    `cooldown_report` describes the cooldown of a version, which only a running node applies.
     """
 
     def __init__(
         self,
         store: Store,
         local_files: LocalFiles,
+        projects: ProjectReports,
         *,
         privacy: Privacy | None,
         has_sumdb: bool,
         in_module_cache: Callable[[], Usage | None],
         is_scanned: Callable[[], bool],
         build_status: Callable[[StoreCommands], StatusReport],
-        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown,
     ) -> None:
         self.store = store
         self.local_files = local_files
@@ -54,8 +57,11 @@ class StoreCommands:
         self._module_cache_usage = in_module_cache
         self._build_status = build_status
         self.is_scanned = is_scanned
-        self.cooldown_report = cooldown_report
+        self.projects = projects
+        self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up all threads.
+        self.project_summary: ProjectsSummary | None = None  # as of the last `count_held`
         self.bucket_url: str | None = None  # set by a running node that has a bucket
+        self.cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown  # likewise
         self.is_withheld: Callable[[str], bool] = lambda _path: False  # likewise; see `PublicPaths`
         self.https_report: Callable[[], HttpsReport | None] = lambda: None  # likewise, once its servers are built
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
@@ -65,12 +71,18 @@ class StoreCommands:
         """Return whether the module is private, so that the checksum database cannot verify it."""
         return self.privacy is not None and not self.privacy.may_ask_sumdb(path)
 
+    async def in_project_thread(self, work: Callable[[], T]) -> T:
+        """Call a function that looks at the projects' directories, and so may block indefinitely."""
+        return await trio.to_thread.run_sync(work, limiter=self._project_thread, abandon_on_cancel=True)
+
     async def count_held(self) -> None:
         """Count the cache's contents in a thread, so that a report built right afterward does not block."""
         self._counted = await trio.to_thread.run_sync(self._count)
 
     def _count(self) -> tuple[int | None]:
         self.store.refresh_counts()
+        with suppress(StoreError):
+            self.project_summary = self.projects.summary()
         with suppress(StoreError):
             if self.is_scanned():
                 paths = Counter(path for path, _ in self.store.unproven_zips())
@@ -86,6 +98,8 @@ class StoreCommands:
         statistics, usage = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
         report = status_report(statistics, self.unproven(), disk_limit, usage, self.store.zip_counts())
         report["held"]["private"] = self._private
+        if self.project_summary is not None:
+            report["projects"] = self.project_summary
         return report
 
     def frozen(self) -> str | None:

@@ -52,7 +52,7 @@ def status_report(
     """
     stored_zips, module_cache_zips = zips or (None, None)
     saved = statistics.saved_today
-    over = limit is not None and is_above_high_water(statistics.bytes, limit)
+    over = limit is not None and is_above_high_water(statistics.bytes - statistics.linked_bytes, limit)
     return {
         "node_id": None,
         "name": None,
@@ -65,6 +65,7 @@ def status_report(
             "zips": stored_zips,
             "files": statistics.files,
             "bytes": statistics.bytes,
+            "linked": statistics.linked_bytes,
             "unproven": unproven,
             "private": None,
             "limit": limit,
@@ -95,10 +96,12 @@ def status_report(
     }
 
 
-def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | None = None) -> WhyReport | None:
+def why_report(
+    store: Store, module: ModuleVersion, cooldown: CooldownReport | None = None, *, is_needed: bool = False
+) -> WhyReport | None:
     """Return `why --json`: each file's source and evidence, or None if the version is unknown. Blocks.
 
-    `cooldown` is the result of `Cooldown.report`.
+    `cooldown` is the result of `Cooldown.report`. `is_needed` means that some project needs the version.
     """
     files = [_file(store, stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
     pinned: list[PinnedFileReport] = [
@@ -116,7 +119,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     related = [a for a in open_alarms if alarm_kind(a.id).concerns_module(alarm_subject(a.id), module)]
     alarms = list(map(alarm_json, related))
     given: list[UploadReport] = [{"to": node, "at": at} for node, at in store.audit.receivers(module).items()]
-    if not (files or pinned or refusals or marks or alarms or cooldown or given):
+    if not (files or pinned or refusals or marks or alarms or cooldown or given or is_needed):
         return None
     return {
         "module": module.path,

@@ -48,14 +48,14 @@ class LocalFiles:
         in_memory: Callable[[FileKey], Iterable[Copy]] = lambda _key: (),
     ) -> None:
         self._store = store
-        self._module_cache = module_cache
+        self.module_cache = module_cache
         self._in_memory = in_memory
         self.refusal = store.refusal
 
     def copies(self, key: FileKey) -> Iterator[Copy]:
         """Yield the copies of a file in all places, even if it is refused. Blocks briefly. Raises StoreError."""
         yield from self._in_memory(key)
-        cache = self._module_cache if self._is_in_module_cache(key) else None
+        cache = self.module_cache if self._is_in_module_cache(key) else None
         yield from (_copy(file) for file in self.recorded(key) if cache or not file.in_module_cache)
         if cache is not None:
             yield Copy(cache.read_h1(key))
@@ -99,7 +99,7 @@ class LocalFiles:
         return {version for version in versions if self.refusal(ModuleVersion(path, version))}
 
     def _module_cache_versions(self, path: str) -> list[CachedVersion]:
-        return [] if self._module_cache is None else self._module_cache.versions(path)
+        return [] if self.module_cache is None else self.module_cache.versions(path)
 
     def is_held(self, key: FileKey, h1: str | None = None) -> bool:
         """Return whether the file is cached for a client whose go.sum has the hash `h1`, if any."""
@@ -119,7 +119,7 @@ class LocalFiles:
         return self.refusal(key) is None and (self._is_in_module_cache(key) or self._is_pinned(key, h1))
 
     def _is_in_module_cache(self, key: FileKey) -> bool:
-        return self._module_cache is not None and self._module_cache.find(key) is not None
+        return self.module_cache is not None and self.module_cache.find(key) is not None
 
     def _is_pinned(self, key: FileKey, h1: str | None) -> bool:
         return h1 is not None and self._store.pinned.has(key, h1)
@@ -133,7 +133,7 @@ class LocalFiles:
 
     def in_module_cache(self) -> Usage:
         """Return the amount that is in Go's module cache but not in the store. Raises StoreError."""
-        return Usage() if self._module_cache is None else self._store.module_cache_usage()
+        return Usage() if self.module_cache is None else self._store.module_cache_usage()
 
     def has_mod_or_zip(self, module: ModuleVersion, h1: str | None = None) -> bool:
         """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""

@@ -7,7 +7,8 @@ The order is therefore written as three tables below, each a generator of attemp
 when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
 
 1. `local_sources` come first, because they need no network.
-2. A private module that a team shares then uses `team_sources`: teammates, the bucket, then the module's origin.
+2. A private module that a team shares then uses `team_sources`: teammates, the bucket, the module's origin,
+   and then the copies that teammates keep for each other.
 3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
    the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
    `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
@@ -45,10 +46,17 @@ from p2pmods.errors import (
     StoreError,
 )
 from p2pmods.fetch.peers.by_hash import download_by_hash
-from p2pmods.fetch.sources import Search, Sources, synthesized_info
+from p2pmods.fetch.sources import Search, Sources
 from p2pmods.fetch.withdrawals import refused_failure
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.ingest.fetch_result import (
+    CachedOnlyMiss,
+    FailureVerdict,
+    FetchFailed,
+    FetchResult,
+    failure_verdict,
+    synthesized_info,
+)
 from p2pmods.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
@@ -82,6 +90,7 @@ def team_sources(search: Search) -> SourceTable:
     yield _source(search.teammates)
     yield _source(search.bucket)
     yield _source(search.origin)
+    yield _source(search.team_copies)
     yield _source(search.bucket_as_last_resort)
 
 

@@ -213,6 +213,7 @@ class Prefetcher:
         privacy: Privacy,
         may_fetch: Callable[[], Awaitable[bool]],
     ) -> None:
+        self.requested_at = -math.inf  # when a client last requested a file, on trio's clock
         self._fetcher = fetcher
         self._local_files = local_files
         self._policy_check = policy_check
@@ -235,6 +236,7 @@ class Prefetcher:
 
     async def get(self, plan: PrefetchPlan, key: FileKey) -> FetchResult:
         """Return a file that the command is requesting now, like `Fetcher.get`. Its first miss starts prefetching."""
+        self.requested_at = trio.current_time()
         if not is_toolchain(key.module.path):
             plan.record_request(key)
             with suppress(StoreError):
@@ -253,9 +255,10 @@ class Prefetcher:
         self._learn(plan, result)
         return result
 
-    async def fetch_all(self, keys: Iterable[FileKey], fetch: Fetch) -> None:
+    async def fetch_all(self, keys: Iterable[FileKey], fetch: Fetch, *, max_in_flight: int = MAX_IN_FLIGHT) -> None:
         """Call `fetch` for each of `keys`, many at a time, and wait for all of them."""
         plan = PrefetchPlan()
+        plan.max_in_flight = max_in_flight
         plan.expect(keys, is_certain=True)
         async with open_tasks() as tasks:
             self._start_workers(plan, fetch, tasks)

@@ -11,7 +11,6 @@ These terms come from `p2pmods.protocol.directory`, the swarm's distributed inde
 
 from __future__ import annotations
 
-import hashlib
 import math
 import time
 from contextlib import suppress
@@ -30,9 +29,8 @@ from p2pmods.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.fetch.peers.by_hash import LocalByHash
 from p2pmods.fetch.peers.claim_chain import ClaimChain
 from p2pmods.fetch.peers.client import none_on_internal_error
-from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.fetch_result import FetchResult, NotInModuleCache
+from p2pmods.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.ingest.spool import Spool
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.errors import PolicyRefusal, Unresponsive
@@ -138,7 +136,11 @@ class Search:
 
     async def pinned(self) -> FetchResult | None:
         """Return a file that was stored only because it matched a go.sum, if the client expects that hash."""
-        return None if self._h1 is None else await self._sources.local_by_hash.find_pinned(self._key, self._h1)
+        sources, key, h1 = self._sources, self._key, self._h1
+        found = None if h1 is None else await sources.local_by_hash.find_pinned(key, h1)
+        if found is not None and h1 is not None and sources.peers is not None and has_waiting_client():
+            await sources.peers.private_modules.record_use_of_copy(key, h1)
+        return found
 
     async def awaiting_proof(self) -> FetchResult | None:
         """Return a file from the bucket whose lookup was deferred, if the client expects its hash."""
@@ -192,10 +194,11 @@ class Search:
         try:
             found = await private_modules.fetch(mesh, key, h1)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
-                # No manifest covers this version. If a teammate has its go.mod, synthesize the `.info` file, so that
-                # `go` does not wait for a Git host that may be down.
-                mod = await private_modules.fetch(mesh, FileKey(key.module, FileKind.MOD), h1)
-                found = None if mod is None else synthesized_info(key)
+                # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, synthesize
+                # the `.info` file, so that `go` does not wait for a Git host that may be down.
+                mod = FileKey(key.module, FileKind.MOD)
+                has_mod = self._sources.store.pinned.has(mod, h1) or await private_modules.fetch(mesh, mod, h1)
+                found = synthesized_info(key) if has_mod else None
         except Refused as error:
             found, self._refusal = None, error
         return found
@@ -211,6 +214,16 @@ class Search:
             raise
         self._sources.peers.private_modules.record_origin_download(self._key)
         return result
+
+    async def team_copies(self) -> FetchResult | None:
+        """Return the file from a copy whose signer is offline, for a client without a go.sum hash."""
+        assert self._sources.peers is not None
+        private_modules = self._sources.peers.private_modules
+        mesh = private_modules.mesh_for(self._key.module.path)
+        if mesh is not None and self._h1 is None and self._refusal is None and has_waiting_client():
+            with suppress(Refused):
+                return await private_modules.fetch_copy(mesh, self._key, self._sources.local_by_hash)
+        return None
 
     # Sources of any other module
 
@@ -457,10 +470,3 @@ class Search:
             if isinstance(error, StoreError):
                 raise Unavailable("cache", str(error)) from error
             raise
-
-
-def synthesized_info(key: FileKey) -> FetchResult:
-    """Return an `.info` file generated from the version alone. It is never stored."""
-    body = format_info(synthesize_info(key.module))
-    digest = hashlib.sha256(body).hexdigest()
-    return FetchResult(key, SourceKind.STORE, len(body), digest, None, False, False, body, None)

@@ -147,18 +147,22 @@ def _find_upward(directory: Path, name: str) -> Path | None:
 
 def used_directories(work: Path) -> list[Path]:
     """Return the directories of the modules that a go.work uses. Raises UserError if it cannot be read."""
-    uses = [
-        statement.arguments[0]
-        for statement in _statements(work)
-        if statement.verb == "use" and len(statement.arguments) == 1
-    ]
-    return [work.parent / unquote(use) for use in uses[:MAX_USES]]
+    return [work.parent / use for use in uses_of(read_bounded(work, MAX_GO_MOD), work)]
+
+
+def uses_of(data: bytes, name: object) -> list[str]:
+    """Return the paths in the `use` directives of a go.work's contents. Raises UserError, which includes `name`."""
+    uses = [item.arguments[0] for item in _statements(data, name) if item.verb == "use" and len(item.arguments) == 1]
+    try:
+        return list(map(unquote, uses[:MAX_USES]))
+    except MalformedData as error:
+        raise UserError(f"{name}: {error}") from error
 
 
 def absolute_go_work(work: Path) -> str:
     """Return the text of a go.work with its paths made absolute, so that a copy works in any directory."""
     lines = []
-    for statement in _statements(work):
+    for statement in _statements(read_bounded(work, MAX_GO_MOD), work):
         arguments = list(statement.arguments)
         if arguments and (
             statement.verb == "use" or (statement.verb == "replace" and is_directory_path(unquote(arguments[-1])))
@@ -174,11 +178,11 @@ def _workspace(work: Path) -> GoFiles:
     return _existing(work, [directory / "go.mod" for directory in directories], sums)
 
 
-def _statements(work: Path) -> list[ModStatement]:
+def _statements(data: bytes, name: object) -> list[ModStatement]:
     try:
-        return list(read_statements(read_bounded(work, MAX_GO_MOD).decode("utf-8", "replace")))
+        return list(read_statements(data.decode("utf-8", "replace")))
     except MalformedData as error:
-        raise UserError(f"{work}: {error}") from error
+        raise UserError(f"{name}: {error}") from error
 
 
 def _existing(work: Path | None, mods: list[Path], sums: list[Path]) -> GoFiles:
@@ -203,13 +207,13 @@ def read_bounded(path: Path, limit: int) -> bytes:
 
 
 def read_sums(paths: Sequence[Path], mods: Iterable[ModFile] = ()) -> GoSum:
-    """Read several go.sum files as one. Raises UserError, which names the first file for a syntax error.
-
-    Stale lines for modules that `mods` replace are dropped: the `go` command never requests those modules, and they
-    may be private.
-    """
+    """Read go.sum files as one. Raises UserError, which names the first file for a syntax error."""
     lines = dict.fromkeys(line for path in paths for line in read_bounded(path, MAX_GO_SUM).split(b"\n"))
-    sums = load_go_sum(b"\n".join(lines), paths[0] if paths else "go.sum")
+    return without_replaced(load_go_sum(b"\n".join(lines), paths[0] if paths else "go.sum"), mods)
+
+
+def without_replaced(sums: GoSum, mods: Iterable[ModFile]) -> GoSum:
+    """Drop the stale lines for modules that `mods` replace. `go` never requests those, and they may be private."""
     replaces = [item for mod in mods for item in mod.replaces]
     replaced = {(item.old_path, item.old_version) for item in replaces}
     used = {(item.new_path, item.new_version) for item in replaces}

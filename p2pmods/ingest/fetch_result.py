@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
+from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.suggested_commands import suggest as command_hint
+from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import NotOnAnyProxy
 
 if TYPE_CHECKING:
@@ -15,7 +18,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
     from p2pmods.policy.marks import Mark
-    from p2pmods.trust.evidence import Delta, SourceKind
+    from p2pmods.trust.evidence import Delta
 
 MAX_ERROR_LINES: Final = 8  # Lines of a text/plain error that the `go` command prints (see cmd/go/internal/web).
 MAX_ERROR_BYTES: Final = 640  # Approximate number of bytes of such an error that the `go` command prints.
@@ -133,3 +136,10 @@ def failure_verdict(errors: Sequence[SourceError]) -> FailureVerdict:
             return FailureVerdict.REFUSED
         case Unavailable() | SourceError():
             return FailureVerdict.UNAVAILABLE
+
+
+def synthesized_info(key: FileKey) -> FetchResult:
+    """Return an `.info` file generated from the version alone. It is never stored."""
+    body = format_info(synthesize_info(key.module))
+    digest = hashlib.sha256(body).hexdigest()
+    return FetchResult(key, SourceKind.STORE, len(body), digest, None, False, False, body, None)

@@ -13,6 +13,9 @@ Manifests can disagree, for example after a tag was moved. The rules are:
 - If two trusted manifests conflict and none is stored yet, neither is accepted. A go.sum hash then decides for its
   own project, and the origin decides for as long as it is reachable.
 - A conflict between trusted manifests raises an alarm, and the node that finds it notifies its teammates.
+- The manifest of a *copy*, which no local build has requested, is kept apart and pins nothing. Otherwise one
+  teammate could fix the contents of an unreleased tag on every machine. It is accepted when a build uses the copy,
+  and it counts without a go.sum only after the origin has failed.
 
 `trust/manifest.py` defines the format and the signature policy, and `sharing/manifest_signer.py` creates this node's
 manifests.
@@ -70,10 +73,13 @@ class ManifestVerifier:
     store or in Go's module cache. `sign` signs a version that this node downloaded from its origin.
     """
 
-    def __init__(self, files: ManifestFiles, signers: Signers, alarms: Alarms, nursery: Tasks) -> None:
+    def __init__(
+        self, files: ManifestFiles, copies: ManifestFiles, signers: Signers, alarms: Alarms, nursery: Tasks
+    ) -> None:
         self.local_hash: Callable[[FileKey], tuple[str, str] | None] = lambda _: None
         self.sign: Callable[[ModuleVersion], Awaitable[SignedManifest | None]]
         self._files = files
+        self._copies = copies
         self._signers = signers
         self._alarms = alarms
         self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_MAX_CACHED_REPLIES)
@@ -81,14 +87,17 @@ class ManifestVerifier:
         self._singleflight: Singleflight[tuple[SignedManifest, ...]] = Singleflight(nursery, ())
         self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
 
-    async def expected_hash(self, mesh: Mesh, key: FileKey, *, is_requested: bool = True) -> ExpectedHash | None:
+    async def expected_hash(
+        self, mesh: Mesh, key: FileKey, *, is_requested: bool = True, with_copies: bool = False
+    ) -> ExpectedHash | None:
         """Return the hash of `key` that enough teammates in `mesh` have signed, or None if nobody has signed one.
 
         Raises Refused if there are too few signatures, if two different hashes are signed, or if the signed hash
         contradicts what this node accepted first.
 
         Pass `is_requested=False` if no client has requested the version. Conflicts between the teammates' replies
-        then raise no alarm, because a teammate may have invented the version for a version list.
+        then raise no alarm, because a teammate may have invented the version for a version list. With
+        `with_copies`, the manifests of copies count too.
         """
         stored = self._files.read(key.module)
         first = stored if stored is not None and self._is_trusted(stored) else None
@@ -96,7 +105,7 @@ class ManifestVerifier:
         if not trusted:
             replies = [
                 *([] if stored is None else [stored]),
-                *await self._query_teammates(mesh, key.module, is_requested),
+                *await self._query_teammates(mesh, key.module, is_requested, with_copies=with_copies),
             ]
             consistent = [reply for reply in replies if await self._is_consistent(reply, first, skip_kind=key.kind)]
             trusted = self._trusted_hashes(key.kind, consistent)
@@ -121,6 +130,29 @@ class ManifestVerifier:
         matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._is_trusted(signed)]
         if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
             await self._store_best(key.module, matching)
+
+    async def keep_for_copy(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+        """Keep the trusted manifest that lists `h1` with a copy of the file, unless teammates disagree about it."""
+        kept = self._copies.read(key.module)
+        if self.has(key.module) or (kept is not None and kept.manifest.h1(key.kind) == h1):
+            return
+        replies = await self._query_teammates(mesh, key.module, report_conflicts=False, with_copies=True)
+        trusted = list(filter(self._is_trusted, replies))
+        if any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(trusted, 2)):
+            await trio.to_thread.run_sync(self._copies.remove, key.module)
+        elif matching := [signed for signed in trusted if signed.manifest.h1(key.kind) == h1]:
+            await self._store(self._best(matching), self._copies)
+
+    async def accept_copy(self, key: FileKey, h1: str) -> None:
+        """Accept the manifest that was kept with a copy, because a build whose go.sum lists `h1` is using it."""
+        kept = self._copies.read(key.module) if self._copies.has(key.module) and not self.has(key.module) else None
+        if (
+            kept
+            and kept.manifest.h1(key.kind) == h1
+            and self._is_trusted(kept)
+            and await self._is_consistent(kept, None)
+        ):
+            await self._store(kept)
 
     def start_signing(self, module: ModuleVersion) -> None:
         """Start signing a manifest for a version that was downloaded from its origin, without waiting for it."""
@@ -277,16 +309,16 @@ class ManifestVerifier:
             )
 
     async def _query_teammates(
-        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool = True
+        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool = True, *, with_copies: bool = False
     ) -> tuple[SignedManifest, ...]:
-        return await self._singleflight.get(
-            (module, report_conflicts), partial(self._collect_replies, mesh, module, report_conflicts)
-        )
+        arguments = module, report_conflicts, with_copies
+        return await self._singleflight.get(arguments, partial(self._collect_replies, mesh, *arguments))
 
     async def _collect_replies(
-        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool
+        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool, with_copies: bool
     ) -> tuple[SignedManifest, ...]:
-        manifests: dict[Manifest, SignedManifest] = {}
+        kept = self._copies.read(module) if with_copies else None
+        manifests: dict[Manifest, SignedManifest] = {} if kept is None else {kept.manifest: kept}
 
         def on_reply(node: str, reply: ManifestReply) -> bool:
             """Record one reply, and return whether enough trusted nodes have signed to stop waiting."""
@@ -302,7 +334,7 @@ class ManifestVerifier:
                 self._infos[module] = node, reply.info
             return bool(self._trusted_hashes(FileKind.MOD, manifests.values()))
 
-        await mesh.manifests.ask(module, on_reply)
+        await mesh.manifests.ask(module, on_reply, with_copies=with_copies)
         replies = self._replies[module] = tuple(manifests.values())
         if report_conflicts:
             await self._broadcast_conflict(mesh, module, replies)
@@ -317,19 +349,20 @@ class ManifestVerifier:
                 return
 
     async def _store_best(self, module: ModuleVersion, manifests: Sequence[SignedManifest]) -> None:
-        """Store the most complete of `manifests`, which must agree, with all the signatures on the same text."""
-        if not manifests:
-            return
+        if manifests and (best := self._best(manifests)) != self._files.read(module):
+            await self._store(best)
+
+    def _best(self, manifests: Sequence[SignedManifest]) -> SignedManifest:
+        """Return the most complete of `manifests`, which must agree, with all the signatures on the same text."""
         best = max(manifests, key=lambda signed: (signed.manifest.zip_h1 is not None, len(signed.signatures)))
         for other in manifests:
             if other.manifest == best.manifest:
                 best = best.merge_signatures(other, self._signers)
-        if best != self._files.read(module):
-            await self._store(best)
+        return best
 
-    async def _store(self, manifest: SignedManifest) -> None:
+    async def _store(self, manifest: SignedManifest, files: ManifestFiles | None = None) -> None:
         try:
-            await trio.to_thread.run_sync(self._files.save, manifest)
+            await trio.to_thread.run_sync((files or self._files).save, manifest)
         except OSError as error:
             log.warning("failed to save a manifest", module=str(manifest.manifest.module), error=error.strerror)
 

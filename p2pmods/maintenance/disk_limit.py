@@ -20,11 +20,14 @@ from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.errors import StoreError
 from p2pmods.store.eviction_and_withdrawal import (
+    TEAM_WATER,
+    Demand,
     bytes_to_evict,
     defer_last_copies,
     eviction_order,
     is_above_high_water,
     select_by_size,
+    select_needed,
 )
 
 if TYPE_CHECKING:
@@ -76,7 +79,8 @@ class DiskLimiter:
     - `wait_idle` returns when no burst of fetches is in progress.
     - `clock` returns Unix time in seconds.
 
-    On a node that writes to a bucket, the owner sets `bucket_zips` to `BucketQueue.zips`.
+    On a node that writes to a bucket, the owner sets `bucket_zips` to `BucketQueue.zips`. It also sets
+    `demand`, which blocks and returns who needs each file, by name.
     """
 
     def __init__(
@@ -103,12 +107,14 @@ class DiskLimiter:
         self.is_stuck = False  # Whether the last check left the store above the high-water mark.
         self._peer_only_zips: dict[FileKey, StoredZip] = {}
         self.bucket_zips: Callable[[], Mapping[tuple[str, str], bool]] | None = None
+        self.demand: Callable[[], Mapping[str, Demand]] = dict
 
     def full_reason(self, extra_bytes: int = 0) -> str | None:
         """Return why the store has no room for `extra_bytes` that no local client requested, or None if it has."""
         if (shortage := self._store.low_space_message()) is not None:
             return shortage
-        limit, used_bytes = self._limit(), self._store.statistics().bytes
+        statistics = self._store.statistics()
+        limit, used_bytes = self._limit(), statistics.bytes - statistics.linked_bytes
         if limit is None or not (
             used_bytes + extra_bytes >= limit or (self.is_stuck and is_above_high_water(used_bytes, limit))
         ):
@@ -180,11 +186,11 @@ class DiskLimiter:
         if self.bucket_zips is not None:
             await trio.to_thread.run_sync(self._free_disk_space)
         limit = self._limit()
-        used_bytes = await self._used_bytes()
+        used_bytes = await self._used_bytes(limit)
         if limit is not None and is_above_high_water(used_bytes, limit):
             await self._wait_idle()
             await self._evict_surplus(used_bytes, limit)
-            used_bytes = await self._used_bytes()
+            used_bytes = await self._used_bytes(limit)
         self.is_stuck = limit is not None and is_above_high_water(used_bytes, limit)
 
     def _evict_duplicates(self, module_cache: ModuleCache) -> None:
@@ -216,12 +222,16 @@ class DiskLimiter:
         except OSError:
             return
         if (missing := min(disk.total // 8, self._limits.free_bytes_with_bucket) - disk.free) > 0:
-            uploaded, _, _ = self._evictable()
+            uploaded, _, _ = self._unneeded(self._all_zips(), self.demand())
             if freed := self._evict(select_by_size(uploaded, missing), "low disk space, and the bucket has a copy"):
                 log.info("low disk space; evicted zips that are in the bucket", files=len(freed), bytes=sum(freed))
 
-    async def _used_bytes(self) -> int:
+    async def _used_bytes(self, limit: int | None) -> int:
+        """Return the size of the store. Hard links are left out only if it matters, because finding them is slow."""
         used_bytes = (await trio.to_thread.run_sync(self._store.statistics)).bytes
+        if limit is not None and is_above_high_water(used_bytes, limit):
+            await trio.to_thread.run_sync(self._store.find_linked_zips)
+            used_bytes -= self._store.linked_bytes
         if self._peer_only_zips:
             await trio.to_thread.run_sync(self._store.flush)
             used_bytes -= self._peer_only_bytes()
@@ -249,20 +259,38 @@ class DiskLimiter:
                 )
 
     async def _choose(self, used_bytes: int, limit: int) -> list[StoredZip]:
-        uploaded, ordered, queued = await trio.to_thread.run_sync(self._evictable)
+        zips, demand = await trio.to_thread.run_sync(lambda: (self._all_zips(), self.demand()))
+        uploaded, ordered, queued = await trio.to_thread.run_sync(self._unneeded, zips, demand)
         size = bytes_to_evict(used_bytes, limit)
         if self._is_offline():
             on_peers = await self._find_on_peers(ordered, size - sum(entry.size for entry in uploaded))
             ordered = await trio.to_thread.run_sync(defer_last_copies, ordered, on_peers)
         chosen = select_by_size(uploaded + ordered, size)
-        return chosen + select_by_size(queued, used_bytes - sum(entry.size for entry in chosen) - limit)
+        chosen += select_by_size(queued, used_bytes - sum(entry.size for entry in chosen) - limit)
+        return chosen + await self._choose_needed(
+            [entry for entry in zips if str(entry.key) in demand], demand, limit
+        )
 
-    def _evictable(self) -> tuple[list[StoredZip], list[StoredZip], list[StoredZip]]:
-        """Return the zips that may be evicted, in eviction order. Blocks.
+    async def _choose_needed(
+        self, needed: list[StoredZip], demand: Mapping[str, Demand], limit: int
+    ) -> list[StoredZip]:
+        """Return those of the `needed` zips that do not fit, after asking the peers which ones have other copies."""
+        size = sum(entry.size for entry in needed) - int(limit * TEAM_WATER)
+        if size <= 0:
+            return []
+        own_size = sum(entry.size for entry in needed if demand[str(entry.key)] is Demand.OWN) - limit
+        ordered = eviction_order(needed, now=self._clock(), in_use_duration=self._store.limits.in_use_duration)
+        on_peers = await self._find_on_peers(ordered, sum(entry.size for entry in ordered))
+        return select_needed(ordered, demand, on_peers, size=size, own_size=own_size)
+
+    def _unneeded(
+        self, zips: list[StoredZip], demand: Mapping[str, Demand]
+    ) -> tuple[list[StoredZip], list[StoredZip], list[StoredZip]]:
+        """Return the zips that no project needs and that may be evicted, in eviction order. Blocks.
 
         The first list has those that are in the bucket, and the last has those that are queued for it.
         """
-        zips = [entry for entry in self._all_zips() if entry.key not in self._peer_only_zips]
+        zips = [entry for entry in zips if entry.key not in self._peer_only_zips and str(entry.key) not in demand]
         is_uploaded = {} if self.bucket_zips is None else self.bucket_zips()
         groups: dict[bool | None, list[StoredZip]] = {True: [], None: [], False: []}
         for entry in zips:
@@ -276,7 +304,7 @@ class DiskLimiter:
         )
 
     def _all_zips(self) -> list[StoredZip]:
-        """Return all zips in the store that were not published here. Blocks."""
+        """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
         self._store.flush()
         page, after = self._store.zips_page(None)
         found = page
@@ -284,7 +312,8 @@ class DiskLimiter:
             stop_if_cancelled()
             page, after = self._store.zips_page(after)
             found += page
-        return found
+        linked = self._store.find_linked_zips()
+        return [entry for entry in found if entry.key not in linked]
 
     async def _find_on_peers(self, ordered: list[StoredZip], size: int) -> set[FileKey]:
         """Return those of the `ordered` zips that peers also have, stopping once `size` bytes are found."""

@@ -9,6 +9,7 @@ Each roster is saved in DATA/rosters, readable only by its owner. Times are Unix
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -134,6 +135,18 @@ class Roster:
 def roster_path(data: Path, name: str) -> Path:
     """Return the file of the team `name`. The prefix avoids names that Windows reserves, such as `aux`."""
     return data / DIRECTORY / f"team-{name}.json"
+
+
+def catalogs_path(data: Path, name: str) -> Path:
+    """Return the file with the projects that the members of the team `name` have announced."""
+    return data / DIRECTORY / f"catalogs-{name}.json"
+
+
+def has_catalogs(data: Path) -> bool:
+    """Return whether any team's projects are saved."""
+    with suppress(OSError):
+        return any((data / DIRECTORY).glob(catalogs_path(data, "*").name))
+    return False
 
 
 def read_roster(data: Path, swarm: Swarm) -> Roster:

@@ -20,6 +20,7 @@ from p2pmods.node.build_control import ControlParts, build_control
 from p2pmods.node.build_core import CoreParts, NodeContext, build_core
 from p2pmods.node.build_fetch import FetchParts, build_fetch
 from p2pmods.node.build_ingest import IngestParts, build_ingest
+from p2pmods.node.build_replication import ReplicationParts, build_replication, watch_builds
 from p2pmods.node.build_sharing import SharingParts, build_sharing
 from p2pmods.node.build_sumdb import SumdbParts, build_sumdb
 from p2pmods.node.build_upstream import UpstreamParts, build_upstream
@@ -50,6 +51,7 @@ class NodeParts:
     sumdb: SumdbParts
     ingest: IngestParts
     fetch: FetchParts
+    replication: ReplicationParts
     sharing: SharingParts
     control: ControlParts
     api: ApiParts
@@ -68,13 +70,15 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     sumdb = build_sumdb(context, core, upstream, reader)
     ingest = build_ingest(context, core, upstream, sumdb)
     fetch = build_fetch(context, core, upstream, sumdb, ingest, reader)
-    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, bucket, reader)
+    replication = build_replication(context, core, upstream, sumdb, ingest, fetch)
+    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, replication, bucket, reader)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     control.commands.bucket_url = context.config.bucket
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
+    watch_builds(replication, context, fetch, api.build_watcher)
     control.commands.is_withheld = lambda path: path in ingest.prover.module_cache_paths.withheld
     control.commands.https_report = partial(_https_report, api)
-    return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, sharing, control, api)
+    return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, replication, sharing, control, api)
 
 
 def _https_report(api: ApiParts) -> HttpsReport | None:
@@ -113,6 +117,8 @@ async def _start_background_tasks(parts: NodeParts) -> None:
     await background.start(supervised, "private module withdrawal", swarms.watch_private_patterns)
     await background.start(supervised, "commands", parts.core.sessions.run)
     await background.start(supervised, "builds", parts.api.build_watcher.run)
+    for name, work in parts.replication.tasks.items():
+        background.start_soon(supervised, name, work)
     if parts.sharing.bucket_writer is not None:
         background.start_soon(supervised, "uploads to the bucket", parts.sharing.bucket_writer.run)
 

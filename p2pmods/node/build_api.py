@@ -103,19 +103,16 @@ def build_api(
         servers["https"] = _build_server(core, upstream, build_app(True), probes, access_log, limits, certificate)
         https = Https(servers["https"][0], config.tls_listen, certificate)
     metrics = Metrics(
-        context.store.statistics,
-        servers,
-        upstream.client.statistics,
-        sumdb.client.statistics,
-        control.commands.unproven,
-        core.swarms.meshes,
-        sharing.build_cache.traffic,
-        fetch.failures,
-        lambda: ingest.write_behind.unstored,
-        data=config.data,
-        certificate=certificate,
-        access_log=access_log,
+        commands=control.commands,
+        servers=servers,
+        upstream=upstream.client.statistics,
+        sumdb=sumdb.client.statistics,
+        meshes=core.swarms.meshes,
+        compiled=sharing.build_cache.traffic,
+        failures=fetch.failures,
+        unstored=lambda: ingest.write_behind.unstored,
         bucket=sharing.bucket_report,
+        access_log=access_log,
     )
     return ApiParts(server=HttpServers(servers["http"][0], https, probes, access_log), build_watcher=build_watcher)
 
@@ -133,9 +130,7 @@ def _build_endpoints(
     stop = partial(signal.raise_signal, signal.SIGINT)  # the same as Ctrl-C, and it works on Windows too
     bulk_fetch = partial(BulkFetch, module_proxy, fetch.prefetcher, context.background)
     groups = (
-        NodeEndpoints(
-            commands, core.swarms, control.go_sessions, sharing.build_cache, fetch.projects, context.config, stop=stop
-        ),
+        NodeEndpoints(commands, core.swarms, control.go_sessions, sharing.build_cache, context.config, stop=stop),
         FileEndpoints(
             control.file_commands, control.importer, build_watcher, core.sessions, core.privacy, bulk_fetch, limits
         ),

@@ -60,17 +60,16 @@ def build_control(
     commands = NodeCommands(
         store,
         fetch.local_files,
+        fetch.project_reports,
         privacy=core.privacy,
-        prover=ingest.prover,
         sumdb=sumdb.client,
         upstream=upstream.client,
         write_behind=ingest.write_behind,
-        module_cache=ingest.module_cache,
         mesh_commands=core.swarms.commands,
         is_scanned=lambda: ingest.maintenance.is_scanned,
         build_status=StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions).report,
-        cooldown_report=fetch.cooldown.report,
     )
+    commands.cooldown_report = fetch.cooldown.report
     file_commands = FileCommands(
         store,
         fetch.local_files,

@@ -43,6 +43,7 @@ class NodeContext:
     url: str  # the address of the module proxy, as in GOPROXY
     host: str  # the IP address to which the HTTP server is bound
     port: int
+    is_temporary: bool = False  # whether the node stops with the command that started it
     # The bearer token of the control API. Commands read it from node.json.
     control_token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
     started_at: float = field(default_factory=time.monotonic)

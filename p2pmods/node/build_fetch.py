@@ -22,6 +22,7 @@ from p2pmods.fetch.version_cooldown import Cooldown
 from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals
 from p2pmods.projects.registry import Projects
+from p2pmods.projects.reports import ProjectReports
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,6 +47,7 @@ class FetchParts:
     local_files: LocalFiles
     failures: RecentFailures
     projects: Projects
+    project_reports: ProjectReports
     policy_check: PolicyCheck
     withdrawals: Withdrawals
 
@@ -70,7 +72,7 @@ def build_fetch(
 
     local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
-    projects = Projects(config.data, local_files, time.time, limits.store)
+    projects = Projects(config.data, time.time, limits.projects)
     withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
     projects.on_changed = withdrawals.update_alarms
     policy_check = PolicyCheck(
@@ -136,6 +138,7 @@ def build_fetch(
         local_files=local_files,
         failures=failures,
         projects=projects,
+        project_reports=ProjectReports(projects, store, local_files),
         policy_check=policy_check,
         withdrawals=withdrawals,
     )

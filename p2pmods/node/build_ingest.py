@@ -79,7 +79,7 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
     write_behind = WriteBehind(
         store, background, burst, prover.on_committed, limits=commits, on_shortage=disk_limiter.wake
     )
-    manifests = ManifestVerifier(store.manifests, core.signers, core.alarms, background)
+    manifests = ManifestVerifier(store.manifests, store.copied_manifests, core.signers, core.alarms, background)
     ingester = Ingester(store, prover, core.alarms, write_behind, manifests)
     deferred_proofs = DeferredProofs(ingester, prover, burst, background, commits=commits, proofs=limits.proofs)
     write_behind.flush_deferred = deferred_proofs.flush

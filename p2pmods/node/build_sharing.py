@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,10 +13,8 @@ from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.problems import Problem
 from p2pmods.projects.build_processes import caches_in_use
 from p2pmods.sharing.manifest_signer import ManifestSigner
-from p2pmods.sharing.replicator import Replicator
 from p2pmods.sharing.shared_files import SharedFiles, public_files
 from p2pmods.sharing.withdrawal_reports import WithdrawalReports
-from p2pmods.store.datadir.seed_progress import SeedFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,6 +25,7 @@ if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_replication import ReplicationParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
     from p2pmods.reports.status import BucketReport
@@ -51,6 +49,7 @@ def build_sharing(
     sumdb: SumdbParts,
     ingest: IngestParts,
     fetch: FetchParts,
+    replication: ReplicationParts,
     bucket: Bucket | None,
     reader: BucketReader | None,
 ) -> SharingParts:
@@ -71,7 +70,6 @@ def build_sharing(
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )
-        replicator = _build_replicator(context, core, sumdb, ingest) if context.config.seed else None
         parts = MeshParts(
             key=key,
             names=core.names,
@@ -83,9 +81,9 @@ def build_sharing(
             peer_files=lambda policy: SharedFiles(
                 store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer
             ),
-            services=(relay.serve, reports.serve, build_cache.serve, *([replicator.serve] if replicator else [])),
+            services=(relay.serve, reports.serve, build_cache.serve, *replication.services),
         )
-        swarms.build(parts, replicator)
+        swarms.build(parts, replication.seed_queue)
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
@@ -142,21 +140,4 @@ def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:
         context.background,
         context.limits.build_cache,
         caches_in_use=caches_in_use,
-    )
-
-
-def _build_replicator(context: NodeContext, core: CoreParts, sumdb: SumdbParts, ingest: IngestParts) -> Replicator:
-    """Build the task with which a seed copies the modules that its peers download."""
-    config = context.config
-    return Replicator(
-        context.store,
-        ingest.ingester,
-        sumdb.client,
-        ingest.stream_prover,
-        SeedFile(config.data),
-        core.swarms.meshes,
-        disk_limiter=ingest.disk_limiter,
-        peer_sumdb=sumdb.for_peers,
-        clock=time.time,
-        limits=context.limits.mesh.seeds,
     )

@@ -11,7 +11,7 @@ from p2pmods.fetch.limits import DeltaLimits, PolicyLimits, SearchLimits
 from p2pmods.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
 from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.projects.limits import SessionLimits
+from p2pmods.projects.limits import ProjectLimits, SessionLimits
 from p2pmods.store.limits import StoreLimits
 from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.upstream.limits import UpstreamLimits
@@ -24,6 +24,7 @@ class NodeLimits:
 
     api: ApiLimits = field(default_factory=ApiLimits)
     sessions: SessionLimits = field(default_factory=SessionLimits)
+    projects: ProjectLimits = field(default_factory=ProjectLimits)
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
     delta: DeltaLimits = field(default_factory=DeltaLimits)

@@ -31,7 +31,7 @@ from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
 from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable, problem_of
-from p2pmods.mesh.roster import Roster, read_roster, roster_path, write_roster
+from p2pmods.mesh.roster import Roster, catalogs_path, read_roster, roster_path, write_roster
 from p2pmods.mesh.secret_rotation import (
     collect_rosters,
     connect_member,
@@ -133,8 +133,9 @@ class Rotation:
     async def forget(self, name: str) -> None:
         """Delete what is known about the team `name`, which the node has left. The caller holds the lock."""
         self._unload(name)
-        with suppress(OSError):
-            roster_path(self._data, name).unlink()
+        for path in (roster_path(self._data, name), catalogs_path(self._data, name)):
+            with suppress(OSError):
+                path.unlink()
 
     def report(self, swarm: SwarmSetting) -> RosterReport:
         """Return the keys that the roster adds to the report of a swarm. There are none for the public swarm."""

@@ -33,6 +33,7 @@ async def run_node(
     environ: Mapping[str, str] | None = None,
     limits: NodeLimits | None = None,
     inherited: Sequence[socket.socket] = (),
+    is_temporary: bool = False,
     task_status: trio.TaskStatus[Node] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run a node until canceled.
@@ -41,7 +42,7 @@ async def run_node(
     CannotListen or UserError, with a message that tells the user what to do.
 
     `inherited` are listening sockets from a service manager, which stay open. The node serves them, and also the
-    `listen` address if that has another port.
+    `listen` address if that has another port. `is_temporary` means that the node will stop with one command.
     """
     environ = os.environ if environ is None else environ
     limits = limits or NodeLimits()
@@ -66,6 +67,7 @@ async def run_node(
                 url=listener_url(listeners[0]),
                 host=host,
                 port=port,
+                is_temporary=is_temporary,
             )
             parts = build_node(context, cleanup)
             # A service manager keeps new connections waiting for the next node, which is better than serving them.

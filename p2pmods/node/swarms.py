@@ -59,9 +59,9 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
+    from p2pmods.replication.seed_queue import SeedQueue
     from p2pmods.reports.mesh import SwarmReport
     from p2pmods.reports.rotation import RotationReport
-    from p2pmods.sharing.replicator import Replicator
     from p2pmods.sumdb_client.peer_source import PeerSumdbSource
 
 # The subdirectory of the data directory that contains one directory for each team.
@@ -114,14 +114,14 @@ class Swarms:
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
 
-    def build(self, parts: MeshParts, replicator: Replicator | None) -> None:
+    def build(self, parts: MeshParts, seed_queue: SeedQueue | None) -> None:
         """Create the mesh that has the main port, if there is one. Raises CannotListenForPeers.
 
-        Call this before `start`, unless the settings turn off all meshes. `replicator` is None unless the node is a
+        Call this before `start`, unless the settings turn off all meshes. `seed_queue` is None unless the node is a
         seed.
         """
         self._parts = parts
-        self.commands.replicator = replicator
+        self.commands.seed_queue = seed_queue
         if (main := self._main_swarm()) in self._wanted():
             self._add_runner(main, parts)
 
@@ -208,8 +208,8 @@ class Swarms:
         if patterns := self._config.swarm.patterns:
             # The team's modules stay cached, so their paths must stay private if a later start lacks the setting.
             await trio.to_thread.run_sync(self._privacy.remember, [PrivateLists(no_sumdb=patterns)])
-        if self.commands.replicator is not None:
-            await self._nursery.start(supervised, "seed replication", self.commands.replicator.run)
+        if self.commands.seed_queue is not None:
+            await self._nursery.start(supervised, "seed replication", self.commands.seed_queue.run)
         async with self.lock:
             for runner in self._runners:
                 await self._nursery.start(runner.run)
@@ -289,6 +289,10 @@ class Swarms:
     async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
         """See `Rotation.rotate`."""
         return await self.rotation.rotate(name, prefixes, is_online_only=is_online_only)
+
+    def teams(self) -> dict[str, PrivateSwarm]:
+        """Return the node's teams by name."""
+        return self._memberships.teams
 
     def team(self, name: str) -> PrivateSwarm | None:
         """Return the team `name` with its current secret, or None if the node is not in it."""

@@ -1,8 +1,10 @@
-"""Connects the user's running builds to the shared build cache.
+"""Watches the user's running builds, to learn of their projects and to connect them to the shared build cache.
 
-A build that needs no module never connects to the node, so builds are found in the process table instead. Every build
-is recorded in the build history, which decides what the node may sign. Packages are downloaded and offered only for
-builds that use this node as their proxy.
+A build that needs no module never connects to the node, so builds are found in the process table instead. Only a
+build that uses this node as its proxy adds a project, because any other may keep its paths from this node's upstream.
+
+While the shared build cache is on, every build is also recorded in the build history, which decides what the node may
+sign. That needs more precise times, so the watcher then polls more often.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from p2pmods.buildcache.command_history import Period
 from p2pmods.buildcache.go_build_query import NoCache, NotShared, describe_build
 from p2pmods.buildcache.service import BuildProcess
 from p2pmods.concurrency.supervision import open_tasks, supervised
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.errors import StoreError, UserError, leaf_exceptions
 from p2pmods.gocmd.arguments import GoCommand
@@ -29,6 +32,7 @@ from p2pmods.gocmd.settings import GoSettings
 from p2pmods.projects.build_processes import BuildScanner, temporary_directory, wait_for_exit
 from p2pmods.projects.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
 from p2pmods.projects.client_process import is_alive
+from p2pmods.projects.sessions import TOKEN_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -41,16 +45,18 @@ if TYPE_CHECKING:
     from p2pmods.config.self_address import SelfAddresses
     from p2pmods.projects.build_processes import RunningBuild
     from p2pmods.projects.go_sessions import GoSessions
+    from p2pmods.projects.limits import ProjectLimits
     from p2pmods.reports.sessions import CompiledCounts
 
 log = structlog.get_logger()
 
 
 class BuildWatcher:
-    """Watches for `go` commands that compile, and reports them to the shared build cache.
+    """Watches for `go` commands that compile.
 
     A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment. The
-    packages that are downloaded for a command are recorded in `go_sessions`.
+    packages that are downloaded for a command are recorded in `go_sessions`. The owner sets `project_limits` if the
+    node keeps projects.
     """
 
     def __init__(
@@ -61,6 +67,7 @@ class BuildWatcher:
         addresses: SelfAddresses,
         environ: Mapping[str, str],
     ) -> None:
+        self.project_limits: ProjectLimits | None = None
         self._cache = cache
         self._go_sessions = go_sessions
         self._limits = cache.limits
@@ -70,22 +77,48 @@ class BuildWatcher:
         self._last_busy = trio.current_time()
         self._tracked: set[trio.Event] = set()  # one event for each running build, set when it finishes
 
+    @property
+    def is_compiling(self) -> bool:
+        return bool(self._tracked)
+
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Watch for builds until canceled. No process is inspected while the shared build cache is off."""
+        """Watch for builds until canceled. It does nothing unless projects are kept or packages are shared."""
         async with open_tasks() as tasks:
             tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
             task_status.started()
             while True:
-                await wait_for_file(self._cache.switch, self._limits.disabled_poll_interval)
+                async with open_tasks() as unshared:
+                    if self.project_limits is not None and not self._cache.is_on():
+                        unshared.start_soon(supervised, "builds", self._watch_projects, tasks, self.project_limits)
+                    await wait_for_file(self._cache.switch, self._limits.disabled_poll_interval)
+                    unshared.cancel_scope.cancel()
                 await self._watch(tasks)
                 self._cache.request_cleanup()
+
+    async def _temporary_directories(self) -> tuple[Path, Path]:
+        settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
+        return temporary_directory({}, {}), temporary_directory(settings, self._environ)
+
+    async def _watch_projects(self, tasks: Tasks, limits: ProjectLimits) -> None:
+        """Record the project of each new build, and track the build without a history. Runs until canceled."""
+        scanner, defaults = BuildScanner(self._environ), await self._temporary_directories()
+        await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
+        with closing(open_watcher(limits.build_poll_interval)) as watcher:
+            created: list[Path] = []
+            while True:
+                for directory in defaults:
+                    watcher.watch(directory)
+                if created or not scanner.is_current():
+                    for build in await trio.to_thread.run_sync(_find_builds, scanner, len(created)):
+                        watcher.watch(temporary_directory(build.command.settings, build.command.environment))
+                        self._start(build, None, tasks)
+                created, _ = await watcher.wait(next_tick(limits.build_scan_interval) - trio.current_time())
 
     async def _watch(self, tasks: Tasks) -> None:
         """Start a task for each new build, until the shared build cache is turned off."""
         scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
         created = NewWorkDirs([], last_scan)
-        settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
-        defaults = temporary_directory({}, {}), temporary_directory(settings, self._environ)
+        defaults = await self._temporary_directories()
         with closing(open_watcher(self._limits.poll_interval)) as watcher:
             while self._cache.is_on():
                 for directory in defaults:
@@ -112,19 +145,27 @@ class BuildWatcher:
                 timeout = self._limits.poll_interval if was_busy else self._limits.scan_interval
                 created = await watcher.wait(timeout, is_precise=was_busy)
 
-    def _start(self, build: RunningBuild, period: Period, tasks: Tasks) -> None:
+    def _start(self, build: RunningBuild, period: Period | None, tasks: Tasks) -> None:
+        """Start the tasks for a new build. `period` is its entry for the history, unless packages are not shared."""
         finished = trio.Event()
-        self._tracked.add(finished)
-        self._cache.history.add(period)
-        tasks.start_soon(self._track, build, period, finished)
         proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
-        if build.is_local and any(map(self._addresses.matches, proxies)):
+        urls = list(filter(self._addresses.matches, proxies)) if build.is_local else []
+        # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
+        if urls and self.project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
+            tasks.start_soon(self._go_sessions.record_build, build.command)
+        if period is not None:
+            self._cache.history.add(period)
+        if period is not None or urls:
+            self._tracked.add(finished)
+            tasks.start_soon(self._track, build, period, finished)
+        if period is not None and urls:
             tasks.start_soon(_log_failures, self._follow, build, finished)
 
-    async def _track(self, build: RunningBuild, period: Period, finished: trio.Event) -> None:
-        """Extend the build's period while it compiles, then set `finished`."""
+    async def _track(self, build: RunningBuild, period: Period | None, finished: trio.Event) -> None:
+        """Extend the build's period, if it has one, while it compiles. Then set `finished`."""
+        is_shared, period = period is not None, period or Period(None, is_ordinary=False, start=0, end=0)
         try:
-            while self._cache.is_on():
+            while self._cache.is_on() == is_shared:
                 self._last_busy = trio.current_time()
                 if await wait_for_exit(build.process, self._limits.poll_interval):
                     period.end = time.time_ns()
@@ -175,15 +216,19 @@ class BuildWatcher:
         return await describe_build(go, command, self._cache.scratch, self._limits)
 
 
+def _find_builds(scanner: BuildScanner, expected: int) -> list[RunningBuild]:
+    """Return the new builds. Examine all processes only if the new ones include fewer than `expected`."""
+    builds = scanner.scan(is_full=False)
+    return builds + scanner.scan(is_full=True) if len(builds) < expected else builds
+
+
 def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
     """Return the new builds, each with the result of `is_ordinary`, and whether a build may have been missed.
 
     `created` are the new work directories. Usually each belongs to a new process, so that no full scan is needed. If
     a directory still exists after a full scan, its command ran during the whole scan and was examined.
     """
-    builds = scanner.scan(is_full=False)
-    if len(builds) < len(created):
-        builds += scanner.scan(is_full=True)
+    builds = _find_builds(scanner, len(created))
     has_missed = len(builds) < len(created) and not all(map(os.path.exists, created))
     return [(build, build.is_ordinary()) for build in builds], has_missed
 

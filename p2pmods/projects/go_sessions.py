@@ -25,7 +25,7 @@ import trio
 
 from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.config.private_lists import lists_from_go_env
-from p2pmods.errors import P2pmodsError, printable
+from p2pmods.errors import P2pmodsError, UserError, printable
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gocmd.project import read_sums
 from p2pmods.gocmd.settings import GoSettings
@@ -39,6 +39,7 @@ from p2pmods.projects.client_process import (
     read_go_command,
 )
 from p2pmods.projects.project_read_threads import ProjectReader
+from p2pmods.projects.registry import BuildSettings, Needs
 from p2pmods.projects.session_stats import SessionStats
 from p2pmods.projects.sessions import Access, Session
 from p2pmods.store.datadir.node_leases import NodeLease
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
+    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.gocmd.arguments import GoCommand
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
@@ -121,6 +123,7 @@ class GoSessions:
         self._privacy = privacy
         self._projects = projects
         self._config = config
+        self._scratch = config.data / "tmp", config.data.resolve() / "tmp"
         self._environ = environ
         self._nursery = nursery
         self._classify_peers = classify_peers
@@ -251,7 +254,10 @@ class GoSessions:
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
         with trio.move_on_after(self._limits.session_poll_interval):
             await plan.head_start_over.wait()
-        plan.expect(await read(partial(self._required_files, files if command.loads_project else None)) or [])
+        plan.expect(
+            await read(partial(self._required_files, session, command, files if command.loads_project else None))
+            or []
+        )
 
     def _read_process(
         self, process: Process, run_session: Session | None
@@ -267,8 +273,7 @@ class GoSessions:
             else self._environ
         )
         command = read_go_command(process, parent_environ)
-        scratch = (self._config.data / "tmp", self._config.data.resolve() / "tmp")
-        if command is None or any(map(command.directory.is_relative_to, scratch)):
+        if command is None or self._is_own_command(command):
             return None
         session = Session(is_running=partial(is_alive, process))
         settings = dict(command.settings)
@@ -291,8 +296,8 @@ class GoSessions:
                 session.client_env = ClientEnvironment(environ, self._privacy.private_for_client(session.private))
         return session, command, parent_editor(process)
 
-    def _required_files(self, files: GoFiles | None) -> list[FileKey]:
-        """Return the files that the project needs, and add it to the recent projects. Blocks.
+    def _required_files(self, session: Session, command: GoCommand, files: GoFiles | None) -> list[FileKey]:
+        """Return the files that the project needs, and add it to the known projects. Blocks.
 
         Return an empty list unless its go.mod files could be read completely, because they may replace modules with
         private ones.
@@ -300,10 +305,34 @@ class GoSessions:
         with suppress(P2pmodsError, OSError):
             project = None if files is None else files.read(MAX_GO_MOD_BYTES)
             if project is not None and project.mods and all(mod.module_path for mod in project.mods):
-                if project.directory is not None and project.files.sums:
-                    self._projects.record(project.directory, project.sums, project.selected)
+                with suppress(UserError):  # It is too large to keep.
+                    needs = Needs.of(project.sums, project.selected) if project.directory else None
+                    self._use_project(command, project.files, session.private, needs)
                 return project_files(project.sums, project.required)
         return []
+
+    async def record_build(self, command: GoCommand) -> None:
+        """Add the project of a command that compiles. With a warm module cache, it never connects to the node."""
+        if not self._is_own_command(command):
+            await self._project_reader.read(command.directory, partial(self._record_build, command))
+
+    def _record_build(self, command: GoCommand) -> None:
+        with suppress(P2pmodsError, OSError):
+            if (files := command.find_files()) is not None:
+                private = tuple(filter(None, [lists_from_go_env(command.settings)]))
+                self._privacy.remember(private)
+                self._use_project(command, files, private, None)
+
+    def _use_project(
+        self, command: GoCommand, files: GoFiles, private: tuple[PrivateLists, ...], needs: Needs | None
+    ) -> None:
+        if files.root.name in ("go.mod", "go.work"):
+            settings = BuildSettings(private, command.settings.get("GOTOOLCHAIN", ""))
+            self._projects.use(str(files.root.parent), settings, needs)
+
+    def _is_own_command(self, command: GoCommand) -> bool:
+        """Return whether the node itself started the command."""
+        return any(map(command.directory.is_relative_to, self._scratch))
 
     def _record_command(self, process: Process, session: Session, command: GoCommand, editor: str | None) -> None:
         """Add the command to the recent commands. An editor's commands in one directory share one entry."""

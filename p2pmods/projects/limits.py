@@ -26,3 +26,26 @@ class SessionLimits:
     max_project_threads: int = 64  # threads that read project files, including blocked ones
     # `go` commands listed in `status` and the dashboard. Each keeps a record of every file that it received.
     max_recent_commands: int = 20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectLimits:
+    """Limits for the list of projects, and for the background work that follows and replicates them."""
+
+    project_ttl: float = 30 * 86400.0  # after its last use, for a project that was not added by hand
+    max_projects: int = 250  # beyond this, the least recently used one is forgotten
+    max_removed: int = 1000  # removed directories that are remembered
+    follow_interval: float = 10.0  # between checks of each project's go.mod, go.sum and Git refs
+    read_timeout: float = 30.0  # for a check of the directories, for reading one project, and for one `git` command
+    reread_interval: float = 900.0  # between attempts to read a project that is unchanged but could not be read
+    # Between searches for builds that use an unwatched temporary directory, and, without inotify, between checks of
+    # the watched ones. The shared build cache has shorter intervals of its own.
+    build_scan_interval: float = 10.0
+    build_poll_interval: float = 1.0
+    poll_interval: float = 5.0  # between checks, which touch only memory, of whether there is anything to replicate
+    quiet_duration: float = 2.0  # without a request from `go`, after which its downloads count as over
+    max_own_in_flight: int = 16  # files of this machine's projects that are downloaded at once
+    max_copies_in_flight: int = 4  # module versions that are copied for teammates at once
+    max_missing_delay: float = 6 * 3600.0  # between attempts to download a file that no source has
+    exchange_timeout: float = 60.0  # for downloading the changed catalogs from one teammate
+    remind_interval: float = 900.0  # between notices about unchanged catalogs, in case one was lost

@@ -1,143 +1,337 @@
-"""Remembers the projects that were built through this node, and reports which of their files are not cached."""
+"""The list of this machine's projects and of the files that they need, which is saved in DATA/projects.json.
+
+A project is a directory with a go.mod or a go.work. The node learns of one when a command uses it, and never scans
+the disk.
+"""
 
 from __future__ import annotations
 
+import os
+import re
+import secrets
 import threading
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import structlog
 
+from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.errors import UserError
+from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH
+from p2pmods.gomod.h1 import h1_digest
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.projects.required_files import listed_files
+from p2pmods.protocol.replication.needs import MAX_LINE, MAX_NEEDS, Need, parse_need
 from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.gomod.h1 import GoSum
-    from p2pmods.reports.dashboard import ProjectReport, ProjectsReport
-    from p2pmods.store.limits import StoreLimits
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.projects.limits import ProjectLimits
 
 FILE_NAME: Final = "projects.json"
-# The maximum size of projects.json, in bytes.
-MAX_FILE_SIZE: Final = 32 << 20
-MAX_MISSING_NAMES: Final = 5  # The maximum number of missing files that a report names for one project.
+MAX_FILE_SIZE: Final = 64 << 20  # bytes
+_ID_SIZE: Final = 8  # bytes
+_MAX_NAME: Final = MAX_LINE - 70  # characters; this leaves room for a size and a hash
+_SAVE_INTERVAL: Final = 3600.0  # seconds for which a newer time of use is no reason to write the file
+_EXTRACTED_MODULE: Final = re.compile(r".+@v[0-9].*")
+_NEED_LISTS: Final = ("listed", "build", "fetched")
 
 log = structlog.get_logger()
 
 
+class Needs(NamedTuple):
+    """The files that are `listed` in a project's go.sum, and those of them that a `build` reads."""
+
+    listed: tuple[Need, ...] = ()
+    build: tuple[Need, ...] = ()
+
+    @classmethod
+    def of(cls, sums: GoSum, selected: Iterable[ModuleVersion] = (), toolchain: FileKey | None = None) -> Needs:
+        """Return the needs of a project that builds with the versions `selected`. Raises UserError for too many."""
+        if len(sums.hashes) >= MAX_NEEDS:
+            raise UserError(f"the project is too large: its go.sum has more than {MAX_NEEDS - 1:,} lines")
+        listed = {key: Need(str(key), sums.h1(key) or "") for key in listed_files(sums)}
+        listed = {key: need for key, need in listed.items() if h1_digest(need.h1) and len(need.name) < _MAX_NAME}
+        used = dict.fromkeys(FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP))
+        extra = () if toolchain is None or len(str(toolchain)) >= _MAX_NAME else (Need(str(toolchain)),)
+        return cls((*listed.values(), *extra), (*(listed[key] for key in used if key in listed), *extra))
+
+
+@dataclass(frozen=True, slots=True)
+class BuildSettings:
+    """The private patterns and the GOTOOLCHAIN of a command."""
+
+    private: tuple[PrivateLists, ...] = ()
+    toolchain: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class KnownProject:
-    """A project directory and the module files that its last build needed.
+    """A project, with the `settings` of the command that last used it, at the Unix time `at`.
 
-    `needs` are the files that the build uses and go.sum lists, and `at` is the Unix time of that build. For a project
-    that is not among the `max_projects` most recent, only `zips` is kept: the PATH@VERSION names of its zips as one
-    string, which is cheap to load.
+    `listed` and `build` are the `Needs` of its working tree, and `fetched` those of the commits that Git has fetched.
+    `id` is all that teammates learn about its identity.
     """
 
     directory: str
-    at: float
-    needs: tuple[FileKey, ...]
-    zips: str | None = None
+    at: float = 0.0
+    settings: BuildSettings = field(default_factory=BuildSettings)
+    listed: tuple[Need, ...] = ()
+    build: tuple[Need, ...] = ()
+    fetched: tuple[Need, ...] = ()
+    is_added: bool = False  # by `p2pmods projects add`, so it does not expire
+    is_local: bool = False  # it is not announced to teammates
+    real_path: str = ""
+    id: bytes = field(default_factory=lambda: secrets.token_bytes(_ID_SIZE))
 
-    def uses(self, module: ModuleVersion) -> bool:
-        return FileKey(module, FileKind.ZIP) in self.needs or f" {module} " in f" {self.zips or ''} "
-
-    def compacted(self) -> KnownProject:
-        """Return this project with `zips` in place of `needs`."""
-        zips = " ".join(str(key.module) for key in self.needs if key.kind is FileKind.ZIP)
-        return self if self.zips is not None else KnownProject(self.directory, self.at, (), zips)
-
-    def to_json(self) -> dict[str, Any]:
-        needs = [[key.module.path, key.module.version, key.kind.value] for key in self.needs]
-        return {"directory": self.directory, "at": self.at, "needs": needs, "zips": self.zips}
+    def needs(self, platforms: Iterable[str] = ()) -> tuple[Need, ...]:
+        """Return all files to keep, with its toolchains for each of `platforms` (GOOS-GOARCH) too."""
+        needs = dict.fromkeys((*self.build, *self.listed, *self.fetched))
+        prefix = f"{TOOLCHAIN_PATH}@"
+        for need in [need for need in needs if need.name.startswith(prefix) and not (need.h1 or self.is_local)]:
+            release = need.name.removesuffix(".zip").rpartition(".")[0]
+            needs |= dict.fromkeys(Need(f"{release}.{platform}.zip") for platform in platforms)
+        return tuple(needs)
 
 
 class Projects:
-    """The list of known projects, newest last. It is saved in DATA/projects.json."""
+    """The known projects. All methods are thread-safe, and may block to read or write the file.
 
-    def __init__(self, data: Path, local_files: LocalFiles, clock: Callable[[], float], limits: StoreLimits) -> None:
-        self._limits = limits
-        self._file = data / FILE_NAME
-        self._local_files = local_files
-        self._clock = clock
-        self._write_lock = threading.Lock()
-        self._projects = {project.directory: project for project in read_projects(data)}
+    `version` changes whenever the files to keep may have changed. `missing` has the directories that were not found
+    when they were last checked.
+    """
+
+    def __init__(self, data: Path, clock: Callable[[], float], limits: ProjectLimits) -> None:
+        self.version = 0
+        self.missing: set[str] = set()
+        self.platforms: frozenset[str] = frozenset()  # those that teammates use, as GOOS-GOARCH
+        self.is_followed = False  # whether a Follower reads the projects' files
         # Called in a worker thread with a project's module versions whenever they have changed.
         self.on_changed: Callable[[Iterable[ModuleVersion]], None] = lambda _modules: None
+        self._limits = limits
+        self._file = data / FILE_NAME
+        self._clock = clock
+        self._lock = threading.RLock()
+        self._loaded: dict[str, KnownProject] | None = None  # Oldest first. It is replaced, never changed.
+        self._removed: list[str] = []  # real paths
+        self._saved_at = 0.0
 
-    def record(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
-        """Record that a command is building the project in `directory` with the module versions `selected`.
+    @property
+    def _projects(self) -> dict[str, KnownProject]:
+        if self._loaded is None:
+            with self._lock:
+                if self._loaded is None:
+                    projects, self._removed = _read(self._file)
+                    self._loaded = {project.directory: project for project in projects}
+        return self._loaded
 
-        `pins` is its go.sum. A project with more than `max_files_per_project` files is ignored. Blocks if the project
-        is new or has changed.
-        """
-        keys = [FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP)]
-        needs = tuple(key for key in keys if pins.h1(key) is not None)
-        if len(needs) > self._limits.max_files_per_project:
-            return
-        with self._write_lock:
-            before = self._projects.pop(directory, None)
-            project = self._projects[directory] = KnownProject(directory, self._clock(), needs)
-            for age, older in enumerate(reversed(list(self._projects)[: -self._limits.max_projects])):
-                if age < self._limits.max_older_projects:
-                    self._projects[older] = self._projects[older].compacted()
-                else:
-                    del self._projects[older]
-            if before is None or before.needs != project.needs:
-                try:
-                    write_private_json(self._file, [known.to_json() for known in self._projects.values()])
-                except OSError as error:
-                    log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
-                self.on_changed(key.module for key in needs if key.kind is FileKind.ZIP)
+    def all(self) -> list[KnownProject]:
+        """Return the projects that have not expired, newest first."""
+        oldest = self._clock() - self._limits.project_ttl
+        return [project for project in reversed(self._projects.values()) if project.is_added or project.at > oldest]
 
     def using(self, module: ModuleVersion) -> list[str]:
-        """Return the sorted directories of the projects whose last build used `module`. Thread-safe."""
-        return sorted(project.directory for project in self._projects.copy().values() if project.uses(module))
+        """Return the sorted directories of the projects whose builds use `module`."""
+        name = str(FileKey(module, FileKind.ZIP))
+        return sorted(project.directory for project in self.all() if any(need.name == name for need in project.build))
 
-    def report(self) -> ProjectsReport:
-        """Return the `projects` report, newest first. It omits deleted directories and projects that have only
-        `zips`. Blocks. Raises StoreError.
+    def use(self, directory: str, settings: BuildSettings, needs: Needs | None = None) -> None:
+        """Record that a command has used the project in `directory`, unless the user has removed it.
+
+        `needs` are what the command found there. A Follower knows better, so they then count only for a new project.
         """
-        recent = [known for known in self._projects.copy().values() if known.zips is None]
-        existing = [known for known in reversed(recent) if _is_directory(known.directory)]
-        return {"projects": list(map(self._report, existing))}
+        if _is_in_module_cache(directory):
+            return
+        real = _real_path(directory)
+        directory = self._names.get(real, directory)
+        with self._lock:
+            known = self._projects.get(directory)
+            if real not in self._removed:
+                is_read = self.is_followed and known is not None and bool(known.listed)
+                self._touch(
+                    replace(known or KnownProject(directory), real_path=real), settings, None if is_read else needs
+                )
 
-    def _report(self, project: KnownProject) -> ProjectReport:
-        held = self._local_files.filter_held(project.needs)
-        missing = [key for key in project.needs if key not in held]
-        return {
+    def add(self, directory: str, settings: BuildSettings, needs: Needs, *, is_local: bool) -> None:
+        """Add a project at the user's request. Raises UserError."""
+        if _is_in_module_cache(directory):
+            raise UserError(f"cannot add {directory}: it is in Go's module cache")
+        real = _real_path(directory)
+        directory = self._names.get(real, directory)
+        with self._lock:
+            known = self._projects.get(directory) or KnownProject(directory)
+            if not known.is_added and sum(project.is_added for project in self.all()) >= self._limits.max_projects:
+                raise UserError(f"cannot add more than {self._limits.max_projects} projects\nhint: remove one first")
+            self._removed = [name for name in self._removed if name != real]
+            self._touch(
+                replace(known, real_path=real, is_added=True, is_local=is_local), settings, needs, must_save=True
+            )
+
+    def remove(self, directory: str) -> bool:
+        """Forget a project, and do not learn of it again. Return whether it was known. Raises UserError."""
+        real = _real_path(directory)
+        with self._lock:
+            same = self._projects.keys() & {directory, self._names.get(real)}
+            self._removed = [*(name for name in self._removed if name != real), real][-self._limits.max_removed :]
+            self._loaded = {name: project for name, project in self._projects.items() if name not in same}
+            self.version += 1
+            self._save(must_save=True)
+        return bool(same)
+
+    def update(self, directory: str, needs: Needs | None, fetched: tuple[Need, ...] | None) -> None:
+        """Replace the needs of a known project's working tree or fetched commits. None keeps the present ones."""
+        with self._lock:
+            if (old := self._projects.get(directory)) is not None:
+                new = self._with_needs(old, needs, fetched)
+                if new != old:
+                    self._loaded = {**self._projects, directory: new}
+                    self._commit(old, new)
+
+    def set_platforms(self, platforms: frozenset[str]) -> None:
+        if platforms != self.platforms:
+            self.platforms = platforms
+            self.version += 1
+
+    @property
+    def _names(self) -> dict[str, str]:
+        """The directory of each project by its real path, because a command may reach it through a symbolic link."""
+        return {project.real_path: project.directory for project in self._projects.values()}
+
+    def _touch(
+        self, project: KnownProject, settings: BuildSettings, needs: Needs | None, *, must_save: bool = False
+    ) -> None:
+        settings = replace(settings, private=tuple(replace(lists, goproxy="") for lists in settings.private))
+        old, now = self._projects.get(project.directory), self._clock()
+        new = replace(self._with_needs(project, needs, None), settings=settings, at=now)
+        others = [other for other in self.all() if other.directory != new.directory]
+        kept = sorted(others, key=lambda other: not other.is_added)[: self._limits.max_projects - 1]
+        names = {other.directory for other in kept}
+        self._loaded = {other.directory: other for other in reversed(others) if other.directory in names}
+        self._loaded = {**self._loaded, new.directory: new}
+        self.missing.discard(new.directory)
+        if old is None or must_save or replace(new, at=old.at) != old or now - old.at >= self._limits.project_ttl:
+            self._commit(old, new, must_save=must_save)
+        elif abs(now - self._saved_at) > _SAVE_INTERVAL:
+            self._save()
+
+    def _with_needs(
+        self, project: KnownProject, needs: Needs | None, fetched: tuple[Need, ...] | None
+    ) -> KnownProject:
+        """Return `project` with new needs, which share their memory with those of the other projects."""
+        old = project.listed, project.build, project.fetched
+        new = (*(needs or old[:2]), project.fetched if fetched is None else fetched)
+        if new == old:
+            return project
+        known = {need: need for other in self._projects.values() for need in chain(other.listed, other.fetched)}
+        listed, build, fetched = (tuple(known.setdefault(need, need) for need in some) for some in new)
+        return replace(project, listed=listed, build=build, fetched=fetched)
+
+    def _commit(self, old: KnownProject | None, new: KnownProject, *, must_save: bool = False) -> None:
+        self.version += 1
+        self._save(must_save=must_save)
+        if old is None or old.build != new.build:
+            self.on_changed(need.key.module for need in new.build if need.name.endswith(".zip"))
+
+    def _save(self, *, must_save: bool = False) -> None:
+        self._saved_at = self._clock()
+        try:
+            write_private_json(self._file, _to_json(self._projects.values(), self._removed))
+        except OSError as error:
+            if must_save:
+                raise UserError(f"cannot write {self._file}: {error.strerror or error}") from error
+            log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
+
+
+def _real_path(directory: str) -> str:
+    with suppress(OSError, ValueError):
+        return os.path.normcase(os.path.realpath(directory))
+    return directory
+
+
+def _is_in_module_cache(directory: str) -> bool:
+    """Return whether `directory` is in a module that `go` has extracted into any module cache."""
+    path = Path(_real_path(directory))
+    return any(map(_EXTRACTED_MODULE.fullmatch, path.parts)) and any(
+        os.path.isdir(parent / "cache" / "download")  # noqa: PTH112  # Path.is_dir raises some errors.
+        for parent in path.parents
+    )
+
+
+def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, Any]:
+    """Encode the list. Projects have most of their needs in common, so they refer to them by number."""
+    numbers: dict[Need, int] = {}
+    encoded = [
+        {
             "directory": project.directory,
             "at": project.at,
-            "modules": len({key.module for key in project.needs if key.kind is FileKind.ZIP}),
-            "missing": len(missing),
-            "names": list(map(str, missing[:MAX_MISSING_NAMES])),
+            "real_path": project.real_path,
+            "id": project.id.hex(),
+            "added": project.is_added,
+            "local": project.is_local,
+            "private": [[lists.to_json(), lists.is_explicit] for lists in project.settings.private],
+            "toolchain": project.settings.toolchain,
+            **{name: encode_numbers(getattr(project, name), numbers) for name in _NEED_LISTS},
         }
+        for project in projects
+    ]
+    return {"projects": encoded, "needs": encode_needs(numbers), "removed": removed}
 
 
-def _is_directory(name: str) -> bool:
+def encode_numbers(needs: Iterable[Need], numbers: dict[Need, int]) -> str:
+    """Return the numbers of `needs` as text, and add the new ones to `numbers`."""
+    return " ".join(str(numbers.setdefault(need, len(numbers))) for need in needs)
+
+
+def encode_needs(numbers: dict[Need, int]) -> list[str]:
+    """Return the table for the results of `encode_numbers`. `parse_need` decodes each line."""
+    return [need.line.decode().removesuffix("\n") for need in numbers]
+
+
+def _read(file: Path) -> tuple[list[KnownProject], list[str]]:
+    """Return the saved projects and the removed directories, or none if the file is missing or damaged."""
     try:
-        return Path(name).is_dir()
-    except OSError:  # permission denied, or the name is too long
-        return False
+        return read_json(file, MAX_FILE_SIZE, _parse) or ([], [])
+    except BrokenFile as error:
+        log.warning("failed to read the project list; starting a new one", reason=str(error))
+        with suppress(OSError):
+            error.back_up()
+        return [], []
 
 
-def read_projects(data: Path) -> list[KnownProject]:
-    """Return the saved projects, or an empty list if the file is missing or damaged."""
-    with suppress(BrokenFile):
-        return read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda saved: list(map(_parse_project, saved))) or []
-    return []
+def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
+    if isinstance(saved, list):
+        return list(map(_parse_first_format, saved)), []
+    needs = list(map(parse_need, saved["needs"]))
+
+    def parse_project(item: Any) -> KnownProject:
+        private = (replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in item["private"])
+        listed, build, fetched = (tuple(needs[int(number)] for number in item[name].split()) for name in _NEED_LISTS)
+        return KnownProject(
+            str(item["directory"]),
+            float(item["at"]),
+            BuildSettings(tuple(private), str(item["toolchain"])),
+            listed,
+            build,
+            fetched,
+            bool(item["added"]),
+            bool(item["local"]),
+            str(item["real_path"]),
+            bytes.fromhex(item["id"]).ljust(_ID_SIZE)[:_ID_SIZE],
+        )
+
+    return list(map(parse_project, saved["projects"])), list(map(str, saved["removed"]))
 
 
-def _parse_project(saved: Any) -> KnownProject:
-    needs, zips = tuple(map(_parse_key, saved["needs"])), saved.get("zips")
-    return KnownProject(str(saved["directory"]), float(saved["at"]), needs, None if zips is None else str(zips))
-
-
-def _parse_key(fields: list[str]) -> FileKey:
-    path, version, kind = fields
-    return FileKey(ModuleVersion(path, version), FileKind(kind))
+def _parse_first_format(item: Any) -> KnownProject:
+    """Decode a project of data format 1, which has the files of its last build or only its zips, without hashes."""
+    names = [f"{path}@{version}.{kind}" for path, version, kind in item["needs"]]
+    names += [f"{module}.zip" for module in (item.get("zips") or "").split()]
+    build = tuple(parse_need(f"{name} 0 ") for name in names if len(name) < _MAX_NAME)
+    return KnownProject(str(item["directory"]), float(item["at"]), build=build)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+    from p2pmods.gocmd.project import Project
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.modfile import ModFile
 
@@ -51,9 +52,13 @@ def find_required_files(files: GoFiles, environ: Mapping[str, str]) -> RequiredF
 
     Raises UserError if a go.mod requires a module that no go.sum lists.
     """
-    project = files.read()
-    mods, sums, required = project.mods, project.sums, project.required
-    name, file = required_toolchain(files, mods, environ)
+    return required_files(files.read(), environ)
+
+
+def required_files(project: Project, environ: Mapping[str, str], local: LocalGo | None = None) -> RequiredFiles:
+    """Like `find_required_files`, for a project that has been read. `local` defaults to the `installed_go`."""
+    files, mods, sums, required = project.files, project.mods, project.sums, project.required
+    name, file = required_toolchain(files, mods, environ, local)
     if files.is_vendored:
         return RequiredFiles((), name, file)
     keys = listed_files(sums)
@@ -78,12 +83,19 @@ def listed_files(sums: GoSum) -> list[FileKey]:
 
 
 def required_toolchain(
-    files: GoFiles, mods: list[ModFile], environ: Mapping[str, str]
+    files: GoFiles, mods: list[ModFile], environ: Mapping[str, str], local: LocalGo | None = None
 ) -> tuple[str | None, FileKey | None]:
     """Return the name and zip of the toolchain that `go` would download for these main modules, or two Nones."""
-    if files.work is not None:  # In a workspace, only the toolchain line of go.work counts.
-        mods = [load_go_mod(files.work), *(replace(mod, toolchain=None) for mod in mods)]
-    local = installed_go(environ)
+    work = None if files.work is None else load_go_mod(files.work)
+    return toolchain_for(work, mods, environ, local or installed_go(environ))
+
+
+def toolchain_for(
+    work: ModFile | None, mods: list[ModFile], environ: Mapping[str, str], local: LocalGo
+) -> tuple[str | None, FileKey | None]:
+    """Like `required_toolchain`, given the parsed go.work, if there is one."""
+    if work is not None:  # In a workspace, only the toolchain line of go.work counts.
+        mods = [work, *(replace(mod, toolchain=None) for mod in mods)]
     name = needed_toolchain(mods, local, GoSettings(environ).get("GOTOOLCHAIN"))
     if name is None or look_path(name, environ):
         return None, None

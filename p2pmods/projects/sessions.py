@@ -15,7 +15,7 @@ import hmac
 import secrets
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from p2pmods.projects.limits import SessionLimits
     from p2pmods.upstream.prefix_search import PrefixSearch
     from p2pmods.upstream.proxy.client_env import ClientEnvironment
+
+TOKEN_PREFIX: Final = "run-"  # noqa: S105 - not a secret
 
 
 @dataclass(eq=False, repr=False)
@@ -151,7 +153,7 @@ class SessionRegistry:
         self._running: set[Session] = set()
         self._added = trio.lowlevel.ParkingLot()
         self._strict = Access(strict=True)
-        self.own_token = "run-" + secrets.token_urlsafe(16)
+        self.own_token = TOKEN_PREFIX + secrets.token_urlsafe(16)
         self._fixed = {self.own_token: self._strict}
         if api is not None:
             self._fixed[api] = Access(strict=True, token_name=API_TOKEN_NAME)
@@ -161,7 +163,7 @@ class SessionRegistry:
         self._end_abandoned()
         while len(self._sessions) >= self._limits.max_sessions:
             self.close(next(iter(self._sessions)))
-        token, now = "run-" + secrets.token_urlsafe(16), self._monotonic()
+        token, now = TOKEN_PREFIX + secrets.token_urlsafe(16), self._monotonic()
         session = Session(pins=pins, origin=origin, token=token, started_at=now, last_used_at=now, **fields)
         self._sessions[token] = Access(session, strict=True)
         self.add(session)

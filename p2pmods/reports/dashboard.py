@@ -39,22 +39,6 @@ class LiveReport(TypedDict):
     compiled: NotRequired[BuildCacheTraffic]
 
 
-class ProjectReport(TypedDict):
-    """Whether a recently built project can build offline."""
-
-    directory: str
-    at: float
-    modules: int
-    missing: int  # files
-    names: list[str]  # the first missing files
-
-
-class ProjectsReport(TypedDict):
-    """The response to `GET projects`."""
-
-    projects: list[ProjectReport]
-
-
 class BlockedVersion(TypedDict):
     """A version that the node does not serve."""
 

@@ -4,6 +4,7 @@ from typing import Any, NotRequired, Required, TypedDict
 
 from p2pmods.reports.alarms import AlarmSummary
 from p2pmods.reports.common import SourceReport
+from p2pmods.reports.projects import TeamUseReport
 
 
 class EvidenceReport(TypedDict, total=False):
@@ -122,6 +123,8 @@ class WhyReport(TypedDict):
     given: NotRequired[list[UploadReport]]  # uploads to teammates
     private: NotRequired[bool]  # whether the path is exempt from the checksum database
     compiled: NotRequired[list[CompiledPackage]]
+    projects: NotRequired[list[str]]  # the directories of this machine's projects that use it
+    team: NotRequired[TeamUseReport | None]
 
 
 class CachedVersion(TypedDict):

@@ -13,6 +13,7 @@ from p2pmods.reports.cli_json_output import SettingReport
 from p2pmods.reports.common import TrafficReport
 from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
 from p2pmods.reports.modules import RulesReport
+from p2pmods.reports.projects import ProjectsSummary
 from p2pmods.reports.refusals import RefusedVersion
 from p2pmods.reports.sessions import CommandReport
 
@@ -31,6 +32,7 @@ class CacheReport(UsageReport):
 
     unproven: int | None  # unverified files; None until counted
     private: NotRequired[int | None]  # versions of private modules with a zip; None until counted
+    linked: NotRequired[int]  # the part of `bytes` in hard links into Go's module cache, which the limit ignores
     limit: int | None
     over: bool  # whether the cache is full enough for eviction
     module_cache: NotRequired[UsageReport | None]  # what only Go's module cache has; None until counted
@@ -215,6 +217,7 @@ class StatusReport(TypedDict):
     alarms: list[AlarmSummary]
     trouble: str | None  # why new files are not being cached
     build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
+    projects: NotRequired[ProjectsSummary]
     settings: NotRequired[SettingsReport]
     go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
     verdict: NotRequired[VerdictReport]  # likewise

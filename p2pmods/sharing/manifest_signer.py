@@ -58,9 +58,9 @@ class ManifestSigner:
         manifests.local_hash, manifests.sign = self._local_hash, self._sign
         self.handle_conflict = ConflictReports(fetcher.local_files, manifests).on_report
 
-    async def signed_manifest(self, module: ModuleVersion) -> ManifestReply | None:
-        """Return the manifest to send to a teammate, or None if there is none."""
-        signed = await self.manifest(module)
+    async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
+        """Return the manifest to send to a teammate, if any. With `or_copy`, that of a copy counts too."""
+        signed = await self.manifest(module) or (self._store.copied_manifests.read(module) if or_copy else None)
         return None if signed is None else ManifestReply(signed.note, await self._info(module))
 
     async def manifest(self, module: ModuleVersion) -> SignedManifest | None:

@@ -2,7 +2,8 @@
 
 When the store grows past HIGH_WATER, zips are evicted in the order of `eviction_order` until it is down to LOW_WATER.
 A zip that is in use is never evicted: an overfull store only costs disk space, but removing a zip that a build needs
-can fail the build. An evicted zip is downloaded again like any cache miss.
+can fail the build. An evicted zip is downloaded again like any cache miss. Zips that projects need are evicted only
+if they alone take too much space; see `select_needed`.
 
 A version that is removed, poisoned, blocked or withdrawn as malware gets a *mark*: a record that keeps it from being
 served or stored again until the mark is lifted.
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
@@ -22,7 +24,7 @@ from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Iterable
+    from collections.abc import Collection, Container, Iterable, Mapping
 
     from p2pmods.store.core import StoreCore
     from p2pmods.trust.file_verification import VerifiedFile
@@ -31,6 +33,15 @@ if TYPE_CHECKING:
 HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction starts
 # fraction of the disk limit at which eviction stops
 LOW_WATER: Final = 0.6
+TEAM_WATER: Final = 0.75  # fraction of the disk limit that needed zips may fill before those of teammates are evicted
+
+
+class Demand(IntEnum):
+    """Who needs a zip. Zips with a lower demand are evicted first."""
+
+    ANNOUNCED = 1  # a teammate's project for which this node has no room
+    KEPT_FOR_TEAM = 2
+    OWN = 3  # one of this machine's projects
 
 
 def is_above_high_water(used_bytes: int, limit: int) -> bool:
@@ -67,6 +78,25 @@ def eviction_order(zips: Iterable[StoredZip], *, now: float, in_use_duration: fl
 def defer_last_copies(ordered: Iterable[StoredZip], elsewhere: Collection[FileKey]) -> list[StoredZip]:
     """Move the zips that may be the last copy to the end: those in neither the module cache nor `elsewhere`."""
     return sorted(ordered, key=lambda candidate: not (candidate.in_module_cache or candidate.key in elsewhere))
+
+
+def select_needed(
+    ordered: Iterable[StoredZip],
+    demand: Mapping[str, Demand],
+    elsewhere: Collection[FileKey],
+    *,
+    size: int,
+    own_size: int,
+) -> list[StoredZip]:
+    """Return the needed zips to evict: `size` bytes of teammates' projects, and `own_size` bytes of this machine's.
+
+    Last copies go last. But a teammate's zip always goes before this machine's own, because a teammate could
+    otherwise push those out by announcing files that nobody else has.
+    """
+    by_demand = defer_last_copies(sorted(ordered, key=lambda candidate: demand[str(candidate.key)]), elsewhere)
+    own = [candidate for candidate in by_demand if demand[str(candidate.key)] is Demand.OWN]
+    others = [candidate for candidate in by_demand if demand[str(candidate.key)] is not Demand.OWN]
+    return select_by_size(others, size) + select_by_size(own, own_size)
 
 
 def select_by_size(ordered: Iterable[StoredZip], size: int) -> list[StoredZip]:

@@ -22,11 +22,6 @@ class StoreLimits:
     )
     max_saved_responses: int = 50_000  # upstream responses to version queries, for use during an outage
     max_unsaved_verdicts: int = 100_000  # verdicts waiting to be written; new ones are dropped beyond this
-    # projects that are no longer on the dashboard, but whose zips are remembered so that an alarm can name them
-    max_older_projects: int = 200
-    max_projects: int = 8  # projects shown on the dashboard
-    # Files per project, which are all looked up for each report. A larger project is not recorded.
-    max_files_per_project: int = 20_000
 
     # Evidence is never removed, so these limits stop new evidence from being saved.
     max_evidence_bytes: int = 4 << 30  # Beyond this size, only the hashes of files are saved.

@@ -53,11 +53,25 @@ class PinnedFiles:
         self._check_results = BoundedDict(_MAX_CACHED_CHECKS)
         self._check_locks = tuple(threading.Lock() for _ in range(_LOCK_STRIPES))
         self._bytes: int | None = None  # total size of the files, once counted
+        self.changes = 0  # how often files have been added or removed
 
     def has(self, key: FileKey, h1: str) -> bool:
         """Return whether a file is stored under this hash, without verifying it."""
         path = self._path(key, h1)
         return path is not None and os.path.lexists(path)
+
+    def size(self, key: FileKey, h1: str) -> int | None:
+        """Return the size of the file that is stored under this hash, or None if there is none."""
+        with suppress(OSError):
+            return None if (path := self._path(key, h1)) is None else path.lstat().st_size
+        return None
+
+    def has_room_for_copy(self, size: int) -> bool:
+        """Return whether a file that is kept for teammates would leave half of the space for local builds."""
+        if self._bytes is None:
+            with suppress(OSError):
+                self._bytes = sum(status.st_size for _, status in self._statuses())
+        return (self._bytes or 0) + size <= self._max_bytes // 2
 
     def find(self, key: FileKey, h1: str) -> StoredFile | None:
         """Return the file with this hash, or None. A corrupt file stays on disk until `save` replaces it."""
@@ -105,7 +119,7 @@ class PinnedFiles:
         except OSError as error:
             return None if isinstance(error, FileNotFoundError) else f"cannot be read: {error.strerror}"
         fs.remove(file.path)
-        self._bytes = None
+        self._forget_size()
         return "corrupt; it was deleted, so download or import it again"
 
     def save(self, verified: VerifiedFile, content: TempFile | bytes) -> None:
@@ -126,6 +140,7 @@ class PinnedFiles:
                 temp.move_to(path)
         else:
             content.move_to(path)
+        self.changes += 1
         with suppress(StoreError):  # The file is usable without this record.
             self._side_tables.add_pinned(checked.key, checked.h1, verified.source)
 
@@ -135,6 +150,23 @@ class PinnedFiles:
         if path is not None:
             with suppress(OSError):
                 os.utime(path, (0, 0))
+
+    def mark_used(self, key: FileKey, h1: str) -> None:
+        """Undo `mark_expendable`, because a local client has requested the file."""
+        if (path := self._path(key, h1)) is not None and self.is_expendable(path):
+            with suppress(OSError):
+                os.utime(path)
+
+    def drop_expendable(self, key: FileKey, h1: str) -> bool:
+        """Delete a file if it is marked with `mark_expendable`, and return whether it was deleted."""
+        path = self._path(key, h1)
+        if is_dropped := path is not None and self.is_expendable(path) and fs.remove(path):
+            self._forget_size()
+        return is_dropped
+
+    def _forget_size(self) -> None:
+        self._bytes = None
+        self.changes += 1
 
     def files_for(self, module: ModuleVersion) -> list[StoredFile]:
         """Return the pinned files of `module` as they were recorded, without reading them. Raises StoreError."""
@@ -157,7 +189,7 @@ class PinnedFiles:
                 for file in files:
                     if file.h1 not in shared:
                         fs.remove(file.path)
-                self._bytes = None
+                self._forget_size()
                 self._side_tables.drop_pinned(module)
 
     def is_expendable(self, path: Path) -> bool:

@@ -30,7 +30,7 @@ from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.eviction_and_withdrawal import Evictor, Withdrawer
 from p2pmods.store.files import quarantine
-from p2pmods.store.files.manifests import ManifestFiles
+from p2pmods.store.files.manifests import COPY_SUFFIX, ManifestFiles
 from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.free_space import low_space_message, using_reserved_space
@@ -97,6 +97,7 @@ class StoreStatistics:
     modules: int = 0
     files: int = 0
     bytes: int = 0
+    linked_bytes: int = 0  # the part of `bytes` that is in hard links into Go's module cache, as last counted
     quarantined: int = 0
     alarms: tuple[Alarm, ...] = ()
     traffic: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
@@ -152,6 +153,8 @@ class Store:
         self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
         self.savings = Savings(core.counters)
         self.manifests = ManifestFiles(core.layout)
+        self.copied_manifests = ManifestFiles(core.layout, COPY_SUFFIX)
+        self.linked_bytes = 0  # the size of the zips that `find_linked_zips` found last
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
 
@@ -473,6 +476,21 @@ class Store:
         """Return the zip `key` as `zips_page` would list it, or None. Blocks briefly. Raises StoreError."""
         return self._core.rows.evictable_zip(key)
 
+    def find_linked_zips(self) -> set[FileKey]:
+        """Return the zips that are hard links into Go's module cache. Blocks. Raises StoreError."""
+        linked = {}
+        for key, size in self.file_rows.adopted_zips():
+            with suppress(OSError):
+                if os.lstat(self._core.layout.file_name(key)).st_nlink > 1:
+                    linked[key] = size
+        self.linked_bytes = sum(linked.values())
+        return set(linked)
+
+    def drop_copy(self, key: FileKey, h1: str) -> None:
+        """Delete a private file that was kept for teammates, unless a local build has requested it. Blocks."""
+        if self.pinned.drop_expendable(key, h1) and key.kind is FileKind.MOD:
+            self.copied_manifests.remove(key.module)
+
     def evict(self, candidate: StoredZip, reason: str) -> int:
         """Remove a zip from the store, never from the module cache, and return the number of bytes freed.
 
@@ -516,6 +534,7 @@ class Store:
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Remove all files of `module` and leave a tombstone, which takes effect even if this raises StoreError."""
         self.manifests.remove(module)
+        self.copied_manifests.remove(module)
         report = self._withdrawer.remove(module)
         self.pinned.remove(module)
         return report
@@ -636,6 +655,7 @@ class Store:
         with suppress(StoreError):
             self._count_store()
             self._is_counted = True
+            self.find_linked_zips()
             self.module_cache_usage()
 
     def zip_counts(self) -> tuple[int, int]:
@@ -720,6 +740,7 @@ class Store:
             modules=modules,
             files=files,
             bytes=size,
+            linked_bytes=min(self.linked_bytes, size),
             quarantined=total.get(QUARANTINED, FileTraffic()).files,
             alarms=alarms,
             traffic={name: total.get(name, FileTraffic()) for name in sorted(_SOURCES)},

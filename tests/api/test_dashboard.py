@@ -17,7 +17,7 @@ from p2pmods.control.running_node_commands import NodeCommands
 from p2pmods.control.store_reports import MAX_LISTED
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.projects import registry
-from p2pmods.store.limits import StoreLimits
+from p2pmods.projects.limits import ProjectLimits
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.limits import UpstreamLimits
 from tests.world import WIDGET
@@ -244,15 +244,17 @@ async def test_project_has_nothing_missing_once_its_files_are_cached(world: Worl
         assert (await node.control("GET", "projects"))["projects"] == []
 
 
-@pytest.mark.limits(store=StoreLimits(max_files_per_project=3))
 async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:
     async with world.node() as node:
-        await node.control("POST", "sessions", session(tmp_path, WIDGET, OTHER))
+        await node.control(
+            "POST", "sessions", session(tmp_path, *(ModuleVersion("a.b/c", f"v1.{n}.0") for n in range(10_000)))
+        )
         assert (await node.control("GET", "projects"))["projects"] == []
 
 
+@pytest.mark.limits(projects=ProjectLimits(max_projects=3))
 async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: Path) -> None:
-    names = [f"p{i}" for i in range(StoreLimits().max_projects + 1)]
+    names = [f"p{i}" for i in range(4)]
     async with world.node() as node:
         for name in names:
             (tmp_path / name).mkdir()

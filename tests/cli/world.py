@@ -65,6 +65,7 @@ class World:
             "P2PMODS_LISTEN": "127.0.0.1:0",
             "P2PMODS_MESH": "off",
             "P2PMODS_MDNS": "off",
+            "P2PMODS_REPLICATE": "off",  # Background downloads would make the cache's contents depend on timing.
             "GOSUMDB": self.log.verifier_key,
             "GOFLAGS": "-modcacherw",
             "GOTOOLCHAIN": "local",

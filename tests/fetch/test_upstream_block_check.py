@@ -17,7 +17,6 @@ from p2pmods.fetch.limits import PolicyLimits
 from p2pmods.fetch.upstream_block_check import PolicyCheck
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import WithdrawalReport
-from p2pmods.store.limits import StoreLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.api.test_go_sessions import go, project
 from tests.api.test_publishing import put
@@ -205,7 +204,7 @@ async def test_malware_notice_behind_a_redirect_counts(world, lan):
 
 
 @pytest.mark.go
-@pytest.mark.limits(policy=PolicyLimits(verdict_wait=15), store=StoreLimits(max_projects=1))
+@pytest.mark.limits(policy=PolicyLimits(verdict_wait=15))
 async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_it(world):
     modules = [world.publish(module) for module in (WIDGET, OTHERS[0])]
     older, unaffected, newer = (project(world, [modules[n % 2]], f"project{n}") for n in range(3))

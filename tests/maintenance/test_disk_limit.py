@@ -21,6 +21,7 @@ from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_byt
 from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.node import build_ingest
 from p2pmods.node import status as node_status
+from p2pmods.store.eviction_and_withdrawal import TEAM_WATER, Demand
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.goproxy_list import UpstreamStatistics
@@ -509,3 +510,30 @@ async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_t
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     assert limited.zips == [0, 2, 3, 4]
+
+
+def need(limited: LimitedStore, *demands: Demand | None) -> None:
+    """Say who needs each of MODULES."""
+    named = {str(zip_of(module)): demand for module, demand in zip(MODULES, demands, strict=True) if demand}
+    limited.disk_limiter.demand = lambda: named
+
+
+async def test_unneeded_zips_are_evicted_before_older_ones_that_projects_need(limited: LimitedStore) -> None:
+    need(limited, Demand.OWN, Demand.KEPT_FOR_TEAM, None, None, None)
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 1, 4]
+
+
+async def test_needed_zips_leave_in_the_order_of_demand_and_last_copies_last(limited: LimitedStore) -> None:
+    need(limited, Demand.OWN, Demand.KEPT_FOR_TEAM, Demand.KEPT_FOR_TEAM, Demand.ANNOUNCED, Demand.OWN)
+    limited.on_peers = {zip_of(MODULES[number]) for number in (0, 2, 3)}
+    size = limited.store.indexed_copies(zip_of(MODULES[0]))[0].size
+    remaining = []
+    for room in (4.5, 3.5, 2.5):
+        limited.limit = int(room * size / TEAM_WATER)
+        await limited.disk_limiter.check()
+        remaining.append(limited.zips)
+    limited.limit = int(1.5 * size)
+    await limited.disk_limiter.check()
+    assert [*remaining, limited.zips] == [[0, 1, 2, 4], [0, 1, 4], [0, 4], [4]]

@@ -25,7 +25,7 @@ from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import SEED
 from p2pmods.protocol.transfer.messages import FileHead, GetFile
 from p2pmods.protocol.wire.events import Code
-from p2pmods.sharing.replicator import FOREIGN_NETWORK
+from p2pmods.replication.seed_queue import FOREIGN_NETWORK
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.polling import wait_until
@@ -261,14 +261,14 @@ async def test_full_or_paused_seed_postpones_copies(
     world.publish()
     seed = await cluster.start("seed", seed=True)
     assert seed.node.mesh is not None
-    replicator = seed.node.commands.mesh_commands.replicator
-    assert replicator is not None
+    queue = seed.node.commands.mesh_commands.seed_queue
+    assert queue is not None
     usage = SimpleNamespace(free=10**9, total=10**11)
     if reason == "store":
-        monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 0)
+        monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 0)
     elif reason == "in use":  # Above the high-water mark, with nothing that can be evicted.
-        monkeypatch.setattr(replicator._disk_limiter, "is_stuck", True)
-        monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 1000)
+        monkeypatch.setattr(queue._copier._disk_limiter, "is_stuck", True)
+        monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 1000)
         monkeypatch.setattr("p2pmods.maintenance.disk_limit.is_above_high_water", lambda held, limit: limit == 1000)
     elif reason == "disk":
         monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
@@ -287,7 +287,7 @@ async def test_full_or_paused_seed_postpones_copies(
     }[reason]
     assert report["problem"].startswith(expected)
     assert (report["copied"], report["waiting"]) == (0, 1)
-    monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 10**9)
+    monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 10**9)
     usage.free = 10**11
     await seed.control("POST", "pause", {"paused": False})
     await wait_copied(seed, WIDGET)
@@ -298,9 +298,9 @@ async def test_copy_waits_for_disk_space(world: World, cluster: Cluster, monkeyp
     world.publish(WIDGET, noise(400_000))
     world.publish(SMALL)
     seed = await cluster.start("seed", seed=True)
-    replicator = seed.node.commands.mesh_commands.replicator
-    assert replicator is not None
-    monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 100_000)
+    queue = seed.node.commands.mesh_commands.seed_queue
+    assert queue is not None
+    monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 100_000)
     ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
@@ -353,8 +353,8 @@ async def test_public_seed_looks_up_without_credentials(world: World, cluster: C
     """The lookup is for a zip whose provider has no `.mod`, and so sends no record."""
     world.publish()
     seed = await cluster.start("seed", seed=True)
-    replicator = seed.node.commands.mesh_commands.replicator
-    assert replicator is not None
+    queue = seed.node.commands.mesh_commands.seed_queue
+    assert queue is not None
     started = trio.Event()
 
     def start(_module: ModuleVersion) -> SharedWork[Any]:
@@ -365,7 +365,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, cluster: C
 
     assert seed.node.mesh is not None
     seed.node.mesh.policy.is_public = True
-    replicator._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
+    queue._copier._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
     ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET, "zip")

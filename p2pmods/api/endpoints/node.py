@@ -6,8 +6,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
-import trio
-
 from p2pmods.api.endpoints.endpoint import Endpoint
 from p2pmods.control.commands import COMMANDS, CommandRequest
 
@@ -20,9 +18,8 @@ if TYPE_CHECKING:
     from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.httpd.message import Request
     from p2pmods.projects.go_sessions import GoSessions
-    from p2pmods.projects.registry import Projects
     from p2pmods.reports.cli_json_output import SettingReport
-    from p2pmods.reports.dashboard import LiveReport, ProjectsReport
+    from p2pmods.reports.dashboard import LiveReport
 
 
 class NodeEndpoints:
@@ -34,7 +31,6 @@ class NodeEndpoints:
         swarms: SwarmControl,
         go_sessions: GoSessions,
         build_cache: BuildCache,
-        projects: Projects,
         config: Config,
         *,
         stop: Callable[[], None],
@@ -43,8 +39,6 @@ class NodeEndpoints:
         self.swarms = swarms
         self._go_sessions = go_sessions
         self._build_cache = build_cache
-        self._projects = projects
-        self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up all threads.
         self._config = config
         self._stop_node = stop
 
@@ -52,7 +46,6 @@ class NodeEndpoints:
         return [
             *(Endpoint(*route, partial(self._run_command, command)) for route, command in COMMANDS.items()),
             Endpoint("GET", "live", self._live, waits_for_writes=False),
-            Endpoint("GET", "projects", self._list_projects),
             Endpoint("GET", "config", self._settings, waits_for_writes=False),
             Endpoint("POST", "stop", self._stop),
         ]
@@ -64,11 +57,6 @@ class NodeEndpoints:
     async def _live(self, _request: Request, _rest: str) -> LiveReport:
         live = self.commands.live(self._go_sessions.report())
         return {**live, "swarms": self.swarms.report(), "compiled": self._build_cache.traffic()}
-
-    async def _list_projects(self, _request: Request, _rest: str) -> ProjectsReport:
-        return await trio.to_thread.run_sync(
-            self._projects.report, limiter=self._project_thread, abandon_on_cancel=True
-        )
 
     async def _settings(self, _request: Request, _rest: str) -> dict[str, SettingReport]:
         return self._config.to_json()

@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import trio
 
 from p2pmods.api.endpoints.endpoint import Endpoint, NoSuchSession
 from p2pmods.concurrency.request_context import offline_command
-from p2pmods.config.private_lists import PrivateLists
-from p2pmods.control.commands import BadRequest, parse_body, parse_modules
-from p2pmods.errors import MalformedData, printable
+from p2pmods.control.commands import (
+    MAX_TOOLCHAIN_LENGTH,
+    BadRequest,
+    parse_body,
+    parse_modules,
+    parse_private_lists,
+    parse_sums,
+)
+from p2pmods.errors import UserError
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
-from p2pmods.gomod.h1 import parse_go_sum
+from p2pmods.projects.registry import BuildSettings, Needs
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.free_space import using_reserved_space
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
@@ -32,8 +39,6 @@ if TYPE_CHECKING:
     from p2pmods.projects.registry import Projects
     from p2pmods.projects.sessions import Session, SessionRegistry
     from p2pmods.reports.sessions import OpenedSession, ProgressReport, ProviderCounts, ServedReport, SessionReport
-
-MAX_PATTERN_LISTS: Final = 10  # lists of private patterns in one request
 
 
 class SessionEndpoints:
@@ -73,12 +78,8 @@ class SessionEndpoints:
 
     async def _open(self, request: Request, _rest: str) -> OpenedSession:
         body = parse_body(request.body)
-        go_sum, origin = body.get("go_sum"), body.get("origin")
-        try:
-            pins = None if go_sum is None else await trio.to_thread.run_sync(parse_go_sum, str(go_sum).encode())
-        except (MalformedData, UnicodeError) as error:
-            raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
-        private = _parse_private_lists(body)
+        pins, origin = await parse_sums(body), body.get("origin")
+        private = parse_private_lists(body)
         private_paths = self._privacy.private_for_client(private)
         is_offline = body.get("offline") is True
         needs = await trio.to_thread.run_sync(project_files, pins, await parse_modules(body, "build")) if pins else []
@@ -86,8 +87,10 @@ class SessionEndpoints:
         if client_env is not None:
             private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
         if pins is not None and isinstance(body.get("project"), str):
-            selected = await parse_modules(body, "selected")
-            await trio.to_thread.run_sync(self._projects.record, body["project"], pins, selected)
+            settings = BuildSettings(private, str(body.get("toolchain") or "")[:MAX_TOOLCHAIN_LENGTH])
+            with suppress(UserError):  # It is too large to keep.
+                listed = await trio.to_thread.run_sync(Needs.of, pins, await parse_modules(body, "selected"))
+                await trio.to_thread.run_sync(self._projects.use, body["project"], settings, listed)
         process = body.get("process")
         session = self._sessions.open(
             pins,
@@ -155,19 +158,6 @@ class SessionEndpoints:
             with using_reserved_space():
                 counts["trouble"] = await trio.to_thread.run_sync(self._commands.disk_error)
         return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
-
-
-def _parse_private_lists(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
-    items, explicit = body.get("private", []), body.get("closed")
-    if not isinstance(items, list) or len(items) > MAX_PATTERN_LISTS:
-        raise BadRequest('invalid request: "private" must be a list of pattern lists')
-    try:
-        lists = tuple(map(PrivateLists.from_json, items))
-        if explicit:  # "closed" has the patterns in the command's own `private` setting
-            lists += (replace(PrivateLists.from_json({"private": explicit}), is_explicit=True),)
-    except ValueError as error:
-        raise BadRequest(str(error)) from error
-    return lists
 
 
 def _parse_client_env(body: dict[str, Any], private_paths: PathMatcher) -> ClientEnvironment | None:

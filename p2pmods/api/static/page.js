@@ -15,6 +15,7 @@ const ACTIVE_POLL_INTERVAL = 1000; // milliseconds between polls of `live` durin
 const IDLE_POLL_INTERVAL = 2000; // milliseconds between polls of `live` otherwise
 const IDLE_STATUS_INTERVAL = 15000; // milliseconds between polls of `status`, for which the node counts its cache
 const ACTIVE_STATUS_INTERVAL = 3000; // milliseconds between polls of `status` during a transfer, to keep totals in step
+const MAX_PROJECTS = 8; // `p2pmods projects` lists all of them
 const LOAD_DIVISOR = 20; // polling may use at most 1/20 of the node's time
 const JUST_NOW_DURATION = 6000; // milliseconds for which a finished transfer is shown as "just now"
 
@@ -400,15 +401,26 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   );
 }
 
-function drawProjects({ projects }) {
+function copiesText({ copies, local }) {
+  if (!copies) return local ? " · local only" : "";
+  const total = copies.total === 1 ? "only on this machine" : `${copies.total} copies, ${copies.online} online`;
+  return ` · ${total}${copies.partial ? ", partly replicated" : ""}`;
+}
+
+function drawProjects(report) {
+  // Those that need attention come first, because only a few are shown.
+  const known = report.projects.filter(({ exists }) => exists).sort((a, b) => !a.missing - !b.missing);
+  const projects = known.slice(0, MAX_PROJECTS);
+  if (known.length > projects.length) projects.push({ more: known.length - projects.length });
   fill("projects", projects, () => {
     if (!projects.length)
       return el(
         "li",
-        el("span.soft.wide", "No projects yet. To add one, run this in its directory:"),
-        el("span.wide", command(hint("run -- go build ./..."))),
+        el("span.soft.wide", "No projects yet. Build one, or run this in its directory:"),
+        el("span.wide", command(hint("projects add"))),
       );
-    return projects.map(({ directory, modules, missing }) => {
+    return projects.map(({ directory, modules, missing, more, ...project }) => {
+      if (more) return el("li", el("span.soft.wide", `${count(more, "more project")}: `, command(hint("projects"))));
       const path = missing ? shellQuote(directory) : null;
       return el(
         "li",
@@ -416,6 +428,7 @@ function drawProjects({ projects }) {
         el(
           "span.now",
           missing ? `may not build offline: ${count(missing, "file")} missing` : `ready, ${count(modules, "module")}`,
+          copiesText(project),
         ),
         el("small.wide", directory),
         path ? el("span.wide", command(hint(`get ${path}`))) : null,

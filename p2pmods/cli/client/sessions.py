@@ -152,6 +152,7 @@ def open_session(
             "tells_why": reports_failures,
             "uses_reserve": uses_reserve,
             "project": project and project.directory,
+            "toolchain": GoSettings(os.environ).get("GOTOOLCHAIN") if project else "",
             "selected": list(map(str, project.selected)) if project else [],
         },
     )

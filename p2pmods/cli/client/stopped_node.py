@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -27,6 +28,9 @@ from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.policy.rules import Rules
+from p2pmods.projects.limits import ProjectLimits
+from p2pmods.projects.registry import Projects
+from p2pmods.projects.reports import ProjectReports
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 from p2pmods.store.module_cache import ModuleCache
@@ -108,9 +112,12 @@ class _DirectoryState:
         with suppress(UserError):
             config = load_settings({"data": str(self.data)}, show_notices=False)
         local_files = local_files_in(store, config)
+        projects = Projects(self.data, time.time, ProjectLimits())
+        projects.missing = {project.directory for project in projects.all() if not os.path.isdir(project.directory)}  # noqa: PTH112
         return StoreCommands(
             store,
             local_files,
+            ProjectReports(projects, store, local_files),
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,

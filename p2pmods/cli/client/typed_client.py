@@ -21,6 +21,7 @@ if TYPE_CHECKING:
         VerifyReport,
         WhyReport,
     )
+    from p2pmods.reports.projects import ProjectsReport
     from p2pmods.reports.sessions import OpenedSession
     from p2pmods.reports.status import ShareReport, StatusReport
 
@@ -36,6 +37,8 @@ class TypedClient(ABC):
 
     @overload
     def get(self, path: Literal["status"]) -> StatusReport: ...
+    @overload
+    def get(self, path: Literal["projects"]) -> ProjectsReport: ...
     @overload
     def get(self, path: Literal["peers"]) -> PeersReport: ...
     @overload

@@ -17,6 +17,7 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.commands.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
 from p2pmods.cli.report.failures import display_name
@@ -102,6 +103,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     for warning in rule_warnings(load_settings({"data": str(data_dir)}, show_notices=False), used):
         warn(str(warning))
     verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
+    record_use(directory, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
         report: CheckReport = {

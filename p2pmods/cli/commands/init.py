@@ -15,6 +15,7 @@ import time
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -23,6 +24,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands import build_cache
+from p2pmods.cli.commands.projects import record_use
 from p2pmods.cli.commands.setup import setup_warnings
 from p2pmods.cli.go import editor
 from p2pmods.cli.go.goprivate import private_route_warning
@@ -36,6 +38,7 @@ from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_m
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.values import Replicate
 from p2pmods.control.verdict import PUBLIC, go_report
 from p2pmods.errors import UsageError, UserError, printable, printable_problem
 from p2pmods.node.swarm_runner import has_custom_sumdb
@@ -46,7 +49,6 @@ from p2pmods.system import macos
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.init_plan import Plan, Request, TeamChange
@@ -89,6 +91,7 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         node = _check_node(config)
         swarms = node.get("swarms")["swarms"]
         is_blocked = _is_lan_blocked(node)
+    record_use(Path(), data)
     if is_blocked:
         echo("p2pmods is set up, but macOS blocks the node from the local network, so it cannot reach any peer.")
         echo(f"hint: {macos.ALLOW_HINT}, then run `{suggest('restart')}`")
@@ -131,6 +134,8 @@ def _ask_about_private_modules(plan: Plan) -> Plan:
     team, is_shared = sharing.team.wanted, bool(plan.team.wanted.patterns)
     echo("\nYour team can also share private modules, so that builds work while your Git host is down.")
     _print_lines(exposure_lines(plan.service.config, team))
+    if plan.service.config.replicate in (None, Replicate.TEAM):
+        echo("This machine then also keeps copies of the private modules that your teammates' projects need.")
     if sharing.mode is not Mode.FALLBACK:
         echo(
             "`go` then requests private modules through GOPROXY, so a command that overrides GOPROXY sends their "

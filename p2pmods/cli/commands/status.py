@@ -24,6 +24,7 @@ from p2pmods.cli.report.status_summary import (
     https_text,
     node_text,
     problem_lines,
+    project_rows,
     saved_text,
     summary_lines,
 )
@@ -65,6 +66,7 @@ if TYPE_CHECKING:
 
 
 MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
+HINT_MARKER = "replicate.hinted"  # The file in the data directory that exists once the user has seen the hint.
 _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
 
@@ -91,8 +93,21 @@ def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbo
         lines = [shown["verdict"]["text"], *hint_lines(advice)]
     else:
         lines = summary_lines(shown, advice, bypasses_teams=_bypasses_teams(directory))
-    for line in lines:
+    for line in (*lines, *_hint_to_agree(report, directory)):
         echo(line)
+
+
+def _hint_to_agree(report: StatusReport, data: Path) -> list[str]:
+    """Say how to replicate projects with a team that was joined without that question, but say it only once."""
+    replication = report["projects"]["replication"] if "projects" in report else None
+    if replication is None or not replication["unasked"]:
+        return []
+    try:
+        (data / HINT_MARKER).touch(exist_ok=False)
+    except OSError:
+        return []
+    command = suggest(f"init {printable(replication['unasked'][0])}")
+    return ["", *hint_lines(f"to keep your projects buildable while your machine is offline, run `{command}` again")]
 
 
 def status_report_for(data: Path) -> StatusReport:
@@ -204,6 +219,7 @@ def _cache_rows(report: StatusReport) -> list[tuple[str, str]]:
         *([("Private modules", f"{private:,}")] if (private := held.get("private")) else []),
         ("Disk usage", _disk_usage(held)),
         ("Unverified files", _unproven_text(held["unproven"])),
+        *project_rows(report),
     ]
     if (rules := report.get("rules")) and (rules["deny"] or rules["allow"]):
         rows.append(("Rules", f"{rules['deny']:,} deny, {rules['allow']:,} allow"))
@@ -225,10 +241,12 @@ def _modules_text(held: CacheReport) -> str:
 
 
 def _disk_usage(held: CacheReport) -> str:
+    used = held["bytes"] - (linked := held.get("linked", 0))
+    shared = f", plus {size(linked)} shared with Go's module cache" if linked else ""
     if held["limit"] is None:
-        return size(held["bytes"])
+        return f"{size(used)}{shared}"
     over = "; evicting the least recently used modules to free space" if held["over"] else ""
-    return f"{size(held['bytes'])} of {size(held['limit'])} ({held['bytes'] / held['limit']:.0%}{over})"
+    return f"{size(used)} of {size(held['limit'])} ({used / held['limit']:.0%}{over}){shared}"
 
 
 def _unproven_text(count: int | None) -> str:

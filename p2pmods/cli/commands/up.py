@@ -149,7 +149,9 @@ async def _main(
             node.server.abort()
 
     async with cancel_on_signal(abort_requests), trio.open_nursery() as nursery:
-        node = cast("Node", await nursery.start(partial(run_node, config, inherited=inherited)))
+        node = cast(
+            "Node", await nursery.start(partial(run_node, config, inherited=inherited, is_temporary=with_parent))
+        )
         on_ready(config.listen)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)

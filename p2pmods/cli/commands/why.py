@@ -155,6 +155,13 @@ def format_why(report: WhyReport) -> list[str]:
         ]
         lines += _block(FailureLine(_MARKS.get(mark["state"], printable(mark["state"]))), rows)
         advice += _unblock_advice(mark["state"], name)
+    team = report.get("team")
+    users = [
+        *labeled("Your projects", [printable(directory, 1000) for directory in report.get("projects", [])]),
+        *labeled("Needed by", list(map(printable, team["need"] if team else []))),
+        *labeled("Copies on", list(map(printable, team["have"] if team else []))),
+    ]
+    lines += _block("Use", users) if users else []
     if uploads := report.get("given"):
         lines += _block(
             "Uploads", [("TIME", "TEAMMATE"), *((date(upload["at"]), printable(upload["to"])) for upload in uploads)]

@@ -12,6 +12,7 @@ from p2pmods.cli.report.mesh import (
     swarms_of,
     teammates_text,
 )
+from p2pmods.cli.report.projects import projects_text
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -49,6 +50,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
         *labeled("Team", _team_texts(report)),
         *_private_rows(report, bypasses_teams=bypasses_teams),
         ("LAN", _lan_text(report)),
+        *project_rows(report),
         ("Cache", _cache_text(report)),
         *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),
         ("Saved today", saved_text(report)),
@@ -64,6 +66,14 @@ def problem_lines(problems: list[AttentionItem]) -> list[str]:
     return [
         line for item in problems for line in (FailureLine(f"warning: {item['text']}"), *hint_lines(item["hint"]))
     ]
+
+
+def project_rows(report: StatusReport) -> list[tuple[str, str]]:
+    """Return the row on the projects, unless there is nothing to say."""
+    summary = report.get("projects")
+    if summary is None or not (summary["count"] or (summary["replication"] and summary["replication"]["kept"])):
+        return []
+    return [("Projects", projects_text(summary))]
 
 
 def node_text(report: StatusReport) -> str:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.concurrency.waiting_clients import has_waiting_client
 from p2pmods.errors import (
     PeerError,
     Refused,
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
+    from p2pmods.store.types import StoredFile
+    from p2pmods.trust.file_verification import ExpectedHash
     from p2pmods.upstream.goproxy_list import Upstream
 
 MAX_WRONG_RESPONSES: Final = 3  # How many peers may send the wrong content for one hash before the node stops asking.
@@ -78,6 +81,9 @@ class LocalByHash:
                     with suppress(StoreChanged):
                         os.close(self._store.open_file(held))  # `from_store` does not open a zip.
                         return self._ingester.from_store(held)
+                    # `go clean -modcache` changes the status of a file that is linked to the module cache.
+                    if not held.in_module_cache and (again := await self._store.get(key)) and again.h1 == h1:
+                        return self._ingester.from_store(again)
             if (pinned := await self.find_pinned(key, h1)) is not None:
                 return pinned
             cache = self._module_cache
@@ -96,8 +102,23 @@ class LocalByHash:
         )
         if any(expected.h1 != h1 for expected in expected_hashes):
             return None
-        found = await trio.to_thread.run_sync(self._store.pinned.find, key, h1)
+        found = await trio.to_thread.run_sync(self._find_pinned, key, h1, has_waiting_client())
         return None if found is None else replace(self._ingester.from_store(found), cacheable=False)
+
+    def _find_pinned(self, key: FileKey, h1: str, is_requested: bool) -> StoredFile | None:
+        if is_requested:
+            self._store.pinned.mark_used(key, h1)
+        return self._store.pinned.find(key, h1)
+
+    async def promote_pinned(self, key: FileKey, expected: ExpectedHash) -> FetchResult | None:
+        """Move the file that is pinned with the `expected` hash into the store, and return it if that worked."""
+        with suppress(StoreError, VersionRefused):
+            for file in self._store.pinned.files_for(key.module):
+                if (file.key, file.h1) == (key, expected.h1):
+                    await trio.to_thread.run_sync(self._store.promote_pinned, file, expected)
+                    stored = await self._store.get(key)
+                    return self._ingester.from_store(stored) if stored and stored.h1 == expected.h1 else None
+        return None
 
 
 async def receive_by_hash(

@@ -6,22 +6,25 @@ without one, the manifests that teammates have signed.
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError, Unavailable
 from p2pmods.fetch.peers.by_hash import receive_by_hash
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.fetch_result import synthesized_info
 from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.fetch.limits import SearchLimits
+    from p2pmods.fetch.peers.by_hash import LocalByHash
     from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.ingester import Ingester
     from p2pmods.ingest.private_module_verifier import ManifestVerifier
@@ -64,6 +67,40 @@ class PrivateModuleFetcher:
             if (other := next(others, None)) is None:
                 break
             asked.append(other)
+        return found
+
+    async def copy(self, mesh: Mesh, key: FileKey, h1: str, max_size: float = math.inf) -> bool:
+        """Store a file that no build has requested under its hash, with its manifest. Return whether it arrived."""
+
+        async def accept(spool: Spool, source: Source) -> FetchResult:
+            if spool.size > max_size:
+                raise Unavailable(source.id, "the file is larger than announced")
+            return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+
+        if is_found := await receive_by_hash(self._ingester, mesh, key, h1, accept) is not None:
+            await self._manifests.keep_for_copy(mesh, key, h1)
+        return is_found
+
+    async def record_use_of_copy(self, key: FileKey, h1: str) -> None:
+        """Record that a build whose go.sum lists `h1` has received a file that was stored under that hash."""
+        await self._manifests.accept_copy(key, h1)
+
+    async def fetch_copy(self, mesh: Mesh, key: FileKey, local: LocalByHash) -> FetchResult | None:
+        """Return the file that the manifests of copies vouch for, from this machine or a teammate. Raises Refused."""
+        signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
+        if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
+            return None
+        if key.kind is FileKind.INFO:
+            return synthesized_info(key)
+
+        async def accept(spool: Spool, source: Source) -> FetchResult:
+            return await self._ingester.ingest_signed(key, spool.content(), source, signed)
+
+        found = await local.promote_pinned(key, signed) or await receive_by_hash(
+            self._ingester, mesh, key, signed.h1, accept
+        )
+        if found is not None:
+            await self._manifests.record_from_teammate(key, signed.h1)
         return found
 
     async def _fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:

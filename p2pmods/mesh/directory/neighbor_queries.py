@@ -18,6 +18,7 @@ from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.transfer.messages import (
     MAX_VERSIONS,
     NOT_HELD,
+    GetCopiedManifest,
     GetManifest,
     GetVersions,
     ManifestConflict,
@@ -100,7 +101,11 @@ EXTRA_MANIFESTS_TIMEOUT: Final = 0.25  # seconds for the remaining responses onc
 
 
 class TeamManifests:
-    """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own."""
+    """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own.
+
+    `keepers` returns the teammates that take part in replication. Older nodes do not know the request for the
+    manifest of a copy, so only these get it.
+    """
 
     def __init__(
         self,
@@ -115,17 +120,22 @@ class TeamManifests:
         self._policy = policy
         self._peer_files = peer_files
         self._bans = bans
+        self.keepers: Callable[[], Iterable[str]] = tuple
         links.on(GetManifest, self._handle_request)
+        links.on(GetCopiedManifest, self._handle_request)
         links.on(ManifestConflict, self._handle_conflict)
 
-    async def ask(self, module: ModuleVersion, on_reply: Callable[[str, ManifestReply], bool]) -> None:
+    async def ask(
+        self, module: ModuleVersion, on_reply: Callable[[str, ManifestReply], bool], *, with_copies: bool = False
+    ) -> None:
         """Request a manifest from all neighbors, and pass each sender's ID and unverified response to `on_reply`.
 
         `on_reply` returns whether enough manifests have arrived, in which case the remaining neighbors get less time.
         """
-        request = GetManifest(module.path, module.version)
+        keepers = set(self.keepers() if with_copies else ())
 
         async def ask_one(node: str) -> None:
+            request = (GetCopiedManifest if node in keepers else GetManifest)(module.path, module.version)
             try:
                 response = await self._links.request(node, request, deadline=deadline)
                 await response.discard()
@@ -166,7 +176,9 @@ class TeamManifests:
             and self._policy.is_team_module(module.path)
             and self._policy.is_uploading_over(call.local_host)
         ):
-            found = await self._peer_files.signed_manifest(module)
+            found = await self._peer_files.signed_manifest(
+                module, or_copy=isinstance(call.message, GetCopiedManifest)
+            )
         if found is None:
             await call.refuse(NOT_HELD, "no signed manifest for this module")
         else:

@@ -102,7 +102,7 @@ class FilesForPeers(Protocol):
     async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
         """Open the `.mod` or zip with this `h1:` hash, wherever this node has it. The caller closes it."""
 
-    async def signed_manifest(self, module: ModuleVersion) -> ManifestReply | None:
+    async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
         """Return a signed manifest of a private module version, or None if this node has none and cannot sign one."""
 
     async def handle_conflict(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:

@@ -179,6 +179,11 @@ class GetManifest(_ModuleFields):
     """
 
 
+@message(89)
+class GetCopiedManifest(_ModuleFields):
+    """Request like GetManifest. If the peer has accepted no manifest, it sends the one that it keeps with a copy."""
+
+
 @message(87)
 class ManifestReply:
     """Response: a signed manifest, and an `.info` with the Version and, if it is known, the Time."""

@@ -127,7 +127,7 @@ _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows do
 _KNOWN_NAMES: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|rosters|swarms|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
-    r"|service\.(log|starts)"
+    r"|service\.(log|starts)|replicate\.hinted"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
     r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"

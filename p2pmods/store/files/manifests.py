@@ -18,21 +18,25 @@ if TYPE_CHECKING:
     from p2pmods.store.datadir.layout import Layout
 
 MANIFEST_SUFFIX: Final = ".manifest"
+COPY_SUFFIX: Final = ".manifest-copy"  # for the manifest of a copy that no local build has used yet
 
 
 class ManifestFiles:
-    """The store's signed manifests, at most one per module version."""
+    """The store's signed manifests whose names end in `suffix`, at most one per module version."""
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, suffix: str = MANIFEST_SUFFIX) -> None:
         self._layout = layout
+        self._suffix = suffix
 
     def has(self, module: ModuleVersion) -> bool:
         """Return whether `module` has a manifest file, valid or not."""
-        return os.path.lexists(f"{self._layout.data}/modules/{manifest_name(module)}")  # A Path would take longer.
+        return os.path.lexists(
+            f"{self._layout.data}/modules/{manifest_name(module, self._suffix)}"
+        )  # A Path is slower.
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the manifest after checking its signatures, or None if it is missing or invalid."""
-        return read_manifest(self._layout.modules, module)
+        return read_manifest(self._layout.modules, module, self._suffix)
 
     def save(self, manifest: SignedManifest) -> None:
         """Write `manifest`, replacing any existing one. Raises OSError."""
@@ -44,20 +48,20 @@ class ManifestFiles:
         fs.remove(self._path(module))
 
     def _path(self, module: ModuleVersion) -> Path:
-        return self._layout.modules / manifest_name(module)
+        return self._layout.modules / manifest_name(module, self._suffix)
 
 
-def manifest_name(module: ModuleVersion) -> str:
+def manifest_name(module: ModuleVersion, suffix: str = MANIFEST_SUFFIX) -> str:
     """Return the path of a version's manifest, relative to a directory with the layout of a module proxy."""
-    return FileKey(module, FileKind.ZIP).url_path.removesuffix(".zip") + MANIFEST_SUFFIX
+    return FileKey(module, FileKind.ZIP).url_path.removesuffix(".zip") + suffix
 
 
-def read_manifest(modules: Path, module: ModuleVersion) -> SignedManifest | None:
+def read_manifest(modules: Path, module: ModuleVersion, suffix: str = MANIFEST_SUFFIX) -> SignedManifest | None:
     """Read a manifest from `modules`, a directory with the layout of a module proxy, and check its signatures.
 
     Returns None if the manifest is missing, invalid or reached through a symbolic link.
     """
-    path = modules / manifest_name(module)
+    path = modules / manifest_name(module, suffix)
     if fs.is_inside(modules, path):
         with suppress(OSError, MalformedData), fs.stream_regular(path) as stream:
             return open_manifest(stream.read(MAX_NOTE + 1), module)

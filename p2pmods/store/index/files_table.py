@@ -35,6 +35,13 @@ _ZIPS: Final = (
     """ AND instr(evidence, '"published"') = 0"""
 )
 _PUBLISHED: Final = "SELECT DISTINCT path FROM files WHERE source_kind = 'published' AND place = 0"
+_PUBLISHED_FILES: Final = (
+    "SELECT path || '@' || version || '.' || kind, h1, size FROM files"
+    " WHERE source_kind = 'published' AND place = 0 AND kind != 'info'"
+)
+_ADOPTED_ZIPS: Final = (
+    "SELECT path, version, size FROM files WHERE source_kind = 'module-cache' AND place = 0 AND kind = 'zip'"
+)
 # The imported versions. A zip that was already cached keeps its first source, so its row does not show the import.
 _CREATE_IMPORTS: Final = "CREATE TABLE IF NOT EXISTS imports (path TEXT, version TEXT, PRIMARY KEY (path, version))"
 _IMPORTS: Final = " UNION SELECT version FROM imports NATURAL JOIN files WHERE path = ?1 AND kind = 'zip'"
@@ -123,6 +130,16 @@ class FileRows:
         sql = f"SELECT 1 FROM files{_WHERE_KEY} AND place = 0 AND synthesised = 0"  # noqa: S608 (constants only)
         names = ((key.module.path, key.module.version, key.kind.value) for key in keys)
         return {key for key, rows in zip(keys, self._database.read_many(sql, names), strict=True) if rows}
+
+    def verified_sizes(self, names: Sequence[str]) -> dict[str, int]:
+        """Return the sizes of the stored files that have a proof or are an `.info`, given PATH@VERSION.KIND names."""
+        sql = (
+            f"SELECT size FROM files{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
+            " AND synthesised = 0 AND (proven OR kind = 'info')"
+        )
+        values = ((path, *rest.rsplit(".", 1)) for path, _, rest in (name.rpartition("@") for name in names))
+        found = self._database.read_many(sql, values)
+        return {name: int(rows[0][0]) for name, rows in zip(names, found, strict=True) if rows}
 
     def filter_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
         """Return the `.mod` files and zips of `modules` that are in the store or module cache but have no proof."""
@@ -257,6 +274,16 @@ class FileRows:
     def published_paths(self) -> list[str]:
         """Return the module paths that have a version published on this node."""
         return [path for (path,) in self._read_separately(_PUBLISHED)]
+
+    def published_files(self) -> list[tuple[str, str, int]]:
+        """Return the PATH@VERSION.KIND name, the hash and the size of each `.mod` and zip published on this node."""
+        return [(name, h1, size) for name, h1, size in self._read_separately(_PUBLISHED_FILES)]
+
+    def adopted_zips(self) -> list[tuple[FileKey, int]]:
+        """Return the stored zips that came from Go's module cache, with their sizes."""
+        rows = self._read_separately(_ADOPTED_ZIPS)
+        with decoding():
+            return [(FileKey(ModuleVersion(path, version), FileKind.ZIP), size) for path, version, size in rows]
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """See `Store.imported_versions`."""

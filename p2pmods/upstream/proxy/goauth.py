@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.concurrency.request_context import current_context
 from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.errors import describe_error, printable
 from p2pmods.store.datadir.fs import stream_regular
@@ -280,13 +281,15 @@ class GoAuth:
     async def prepare(self) -> Mapping[str, Headers]:
         """Return the credentials for one of the user's own requests, running the commands if necessary.
 
-        Raises ValueError if `go` would reject the value of GOAUTH.
+        Raises ValueError if `go` would reject the value of GOAUTH, or if the calling task may not run a command.
         """
         known = self.cached()
         if self._setting_error:
             raise ValueError(self._setting_error)
         if known is not None:
             return known
+        if not current_context().may_prompt:
+            raise ValueError("its command is not run in the background")
         async with self._lock:
             if not self._has_run:
                 await self._run_commands()
@@ -296,6 +299,8 @@ class GoAuth:
         """Return new credentials after a 4xx `response` to a request for `url` with the headers `sent`, or None."""
         self._reload_settings()
         if self._setting_error or all(method.kind == "netrc" for method in self._methods):
+            return None
+        if not current_context().may_prompt:
             return None
         # When a login expires, many requests get a 401 at once. The lock makes the command prompt the user only once.
         async with self._lock if response.status == 401 else self._limiter:

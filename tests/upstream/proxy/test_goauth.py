@@ -13,6 +13,7 @@ import trio
 import trustme
 from structlog.testing import capture_logs
 
+from p2pmods.concurrency.request_context import unattended
 from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import NotFound, Refused
 from p2pmods.gocmd.run_go import find_go
@@ -229,6 +230,22 @@ async def test_daemon_started_by_a_command_is_not_killed(user: User, secure: Fak
     client.close()
     with trio.fail_after(10):  # the daemon reads the pipe and exits
         await trio.to_thread.run_sync(pipe.write_text, "x", abandon_on_cancel=True)
+
+
+async def test_background_requests_use_earlier_credentials_but_run_no_command(
+    user: User, secure: FakeUpstream
+) -> None:
+    user.program("login", f"say('{secure.url}', 'Bearer mine')")
+    user.goauth = "login"
+    client = user.client()
+    with unattended(), pytest.raises(Refused, match="not run in the background"):
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
+    secure.fault("/", faults.status(401))
+    with unattended(), pytest.raises(Refused, match="401"):
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
+    assert (sent(secure), len(user.runs("login"))) == (["Bearer mine"] * 2, 1)
+    client.close()
 
 
 async def test_peer_requests_run_no_command_and_send_no_credentials(user: User, secure: FakeUpstream) -> None:

@@ -1,0 +1,75 @@
+"""Describes the readiness and the copies of this machine's projects, for `p2pmods projects` and `status`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
+from p2pmods.errors import printable
+from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from p2pmods.reports.projects import ProjectReport, ProjectsReport, ProjectsSummary, ReplicationReport
+
+
+def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
+    """Format `p2pmods projects`."""
+    projects, replication = report["projects"], report.get("replication")
+    notes = [f"This machine {text}." for text in _team_work(replication)]
+    if replication is not None and replication["problem"]:
+        notes.append(f"Copying is suspended: {printable(replication['problem'])}.")
+    if not projects:
+        advice = f"build a project, or run `{suggest('projects add')}` in its directory"
+        return ["No projects are known yet.", *notes, *hint_lines(advice)]
+    rows = [
+        (printable(item["directory"], 1000), _readiness(item), _copies(item, is_running=is_running), _use(item))
+        for item in projects
+    ]
+    is_missing = any(item["missing"] and item.get("exists") for item in projects)
+    advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
+    lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
+    return [*lines, *(["", *notes] if notes else []), *hint_lines(advice)]
+
+
+def _readiness(project: ProjectReport) -> str:
+    if project.get("exists") is False:
+        return "directory not found"
+    return f"{plural(project['missing'], 'file')} missing" if project["missing"] else "ready"
+
+
+def _copies(project: ProjectReport, *, is_running: bool) -> str:
+    if project.get("local"):
+        return "local only"
+    if (copies := project["copies"]) is None:
+        return "-" if is_running else "unknown (node stopped)"
+    return f"{copies['total']:,} ({copies['online']:,} online){', partly replicated' * copies['partial']}"
+
+
+def _use(project: ProjectReport) -> str:
+    return ago(project["at"]) + " (added by you)" * project.get("added", False)
+
+
+def _team_work(replication: ReplicationReport | None) -> list[str]:
+    """Return what this machine does for its teammates, as the predicate of a sentence, if it does anything."""
+    if replication is None or not (replication["kept"] or replication["skipped"]):
+        return []
+    skipped = f", and `disk_limit` leaves no room for {replication['skipped']:,} more" * bool(replication["skipped"])
+    return [f"keeps {plural(replication['kept'], 'project')} for teammates{skipped}"]
+
+
+def projects_text(summary: ProjectsSummary) -> str:
+    """Return the row of `status`."""
+    count, replication = summary["count"], summary["replication"]
+    parts = [f"{summary['ready']:,} of {plural(count, 'project')} can build offline" if count else "none known yet"]
+    if (copies := summary["min_copies"]) is not None and copies > 1:
+        which = (
+            "it" if count == 1 else "each" if summary["announced"] == count else f"{summary['announced']:,} of them"
+        )
+        parts.append(f"the team has {copies:,}{' or more' * (summary['announced'] > 1)} copies of {which}")
+    if summary["partial"]:
+        parts.append(f"{summary['partial']:,} only partly replicated")
+    if replication is not None and (not count or replication["skipped"]):
+        parts += [f"this machine {text}" for text in _team_work(replication)]
+    if replication is not None and replication["problem"]:
+        parts.append("copying is suspended")
+    return "; ".join(parts)

@@ -1,0 +1,204 @@
+"""Builds the background tasks that keep the files of this machine's projects and of its teammates' projects."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.config.values import Replicate
+from p2pmods.maintenance.disk_limit import limit_in_bytes
+from p2pmods.mesh.roster import has_catalogs
+from p2pmods.store.datadir.seed_progress import SeedFile
+from p2pmods.store.eviction_and_withdrawal import Demand
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_fetch import FetchParts
+    from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_sumdb import SumdbParts
+    from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.projects.build_watcher import BuildWatcher
+    from p2pmods.projects.registry import Projects
+    from p2pmods.replication.copier import Copier
+    from p2pmods.replication.gate import CopyGate
+    from p2pmods.replication.keeper import Keeper
+    from p2pmods.replication.replicator import Replicator
+    from p2pmods.replication.seed_queue import SeedQueue
+    from p2pmods.reports.projects import ReplicationReport
+
+
+@dataclass(slots=True, kw_only=True)
+class ReplicationParts:
+    """The result of `build_replication`. A part is None if the settings leave it nothing to do.
+
+    `services` register request handlers in a mesh, and `tasks` run in the background under their names.
+    """
+
+    gate: CopyGate | None = None
+    keeper: Keeper | None = None
+    replicator: Replicator | None = None
+    seed_queue: SeedQueue | None = None
+    services: list[Callable[[Mesh], None]] = field(default_factory=list)
+    tasks: dict[str, Callable[[], Awaitable[None]]] = field(default_factory=dict)
+
+
+def build_replication(
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    sumdb: SumdbParts,
+    ingest: IngestParts,
+    fetch: FetchParts,
+) -> ReplicationParts:
+    """Build the tasks that the `replicate` and `seed` settings ask for.
+
+    A temporary node and a CI job are gone before their copies could help anyone, so they take no part in a team's
+    replication. Their modules are not even imported, because `p2pmods run` waits for such a node to start.
+    """
+    config, parts = context.config, ReplicationParts()
+    ingest.disk_limiter.demand = partial(_demand, fetch.projects, parts)
+    is_lasting = not context.is_temporary and not context.environ.get("CI")
+    is_off = config.replicate is Replicate.OFF
+    keeps_own = not is_off and (is_lasting or (config.replicate is not None and not context.is_temporary))
+    # A node that has been turned off still withdraws what it has announced.
+    joins_teams = is_lasting and fetch.peers is not None and (not is_off or has_catalogs(config.data))
+    is_seed = config.seed and fetch.peers is not None
+    if not (keeps_own or joins_teams or is_seed):
+        return parts
+    from p2pmods.replication.copier import Copier
+    from p2pmods.replication.gate import CopyGate
+    from p2pmods.replication.seed_queue import SeedQueue
+
+    swarms, limits = core.swarms, context.limits.mesh.seeds
+    gate = parts.gate = CopyGate(lambda: swarms.policy, swarms.meshes, ingest.disk_limiter, config.data, limits)
+    if keeps_own:
+        _add_keeper(parts, gate, context, core, upstream, fetch)
+    if fetch.peers is not None:
+        copier = Copier(
+            context.store,
+            fetch.fetcher,
+            fetch.peers.private_modules,
+            ingest.ingester,
+            sumdb.client,
+            ingest.stream_prover,
+            disk_limiter=ingest.disk_limiter,
+            peer_sumdb=sumdb.for_peers,
+            meshes=swarms.meshes,
+            limits=limits,
+        )
+        if is_seed:
+            parts.seed_queue = SeedQueue(copier, gate, SeedFile(config.data), limits)
+            parts.services.append(parts.seed_queue.serve)
+        if joins_teams:
+            _add_replicator(parts, gate, copier, context, core, sumdb, fetch)
+    return parts
+
+
+def _add_keeper(
+    parts: ReplicationParts,
+    gate: CopyGate,
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    fetch: FetchParts,
+) -> None:
+    from p2pmods.projects.follower import Follower
+    from p2pmods.replication.keeper import Keeper
+
+    def sources() -> frozenset[str]:
+        teams = [mesh for mesh in core.swarms.meshes() if not mesh.policy.is_public]
+        teammates = (node for mesh in teams for node in (*mesh.lookups.other_directors, *mesh.links.linked()))
+        return frozenset([*teammates, *([] if upstream.client.is_offline else ["upstream"])])
+
+    limits, reports = context.limits.projects, fetch.project_reports
+    keeper = parts.keeper = Keeper(
+        fetch.projects,
+        reports.inventory,
+        fetch.fetcher,
+        fetch.prefetcher,
+        None if fetch.peers is None else fetch.peers.private_modules,
+        gate,
+        privacy=core.privacy,
+        sources=sources,
+        limits=limits,
+    )
+    reports.replication = partial(_report, parts, keeper, context, core)
+    parts.tasks |= {"following projects": Follower(fetch.projects, context.environ, limits).run}
+    parts.tasks |= {"keeping projects": keeper.run}
+
+
+def _add_replicator(
+    parts: ReplicationParts,
+    gate: CopyGate,
+    copier: Copier,
+    context: NodeContext,
+    core: CoreParts,
+    sumdb: SumdbParts,
+    fetch: FetchParts,
+) -> None:
+    from p2pmods.replication.exchange import Exchange
+    from p2pmods.replication.plan import Planner, Role
+    from p2pmods.replication.replicator import Replicator
+
+    config, limits, reports = context.config, context.limits.projects, fetch.project_reports
+
+    def role(name: str) -> Role:
+        is_agreed = name in _agreed_teams(context, core)
+        return Role(announces=is_agreed, keeps=is_agreed or (config.seed and config.replicate is None))
+
+    exchange = Exchange(config.data, core.swarms.meshes, limits)
+    disk_limit = partial(limit_in_bytes, config.disk_limit, config.data)
+    planner = Planner(
+        fetch.projects, reports.inventory, context.store, sumdb.client, core.privacy, disk_limit, config.seed
+    )
+    replicator = parts.replicator = Replicator(
+        exchange, planner, copier, gate, role=role, key=lambda: core.key.private, limits=limits
+    )
+    reports.copies, reports.team_use = lambda: replicator.plan.copies, replicator.team_use
+    parts.services.append(exchange.serve)
+    parts.tasks |= {"the exchange of projects": exchange.run}
+    parts.tasks |= {"announcing projects": replicator.announce, "copying projects": replicator.copy}
+
+
+def _agreed_teams(context: NodeContext, core: CoreParts) -> list[str]:
+    """Return the names of the teams with which the user has agreed to replicate projects."""
+    setting = context.config.replicate
+    teams = core.swarms.teams().values()
+    return [team.name for team in teams if setting is Replicate.TEAM or (setting is None and team.replicates)]
+
+
+def _report(parts: ReplicationParts, keeper: Keeper, context: NodeContext, core: CoreParts) -> ReplicationReport:
+    replicator, agreed = parts.replicator, _agreed_teams(context, core)
+    problem = keeper.problem or (None if replicator is None else replicator.problem)
+    may_agree = replicator is not None and context.config.replicate is None
+    return {
+        "mode": Replicate.TEAM if agreed and replicator is not None else Replicate.OWN,
+        "unasked": [name for name in core.swarms.teams() if may_agree and name not in agreed],
+        "kept": 0 if replicator is None else replicator.plan.kept,
+        "skipped": 0 if replicator is None else replicator.plan.skipped,
+        "problem": None if problem is None else problem.text,
+        "code": "" if problem is None else problem.code,
+    }
+
+
+def _demand(projects: Projects, parts: ReplicationParts) -> Mapping[str, Demand]:
+    """Return who needs each file, by its name. Blocks."""
+    own = {need.name: Demand.OWN for project in projects.all() for need in project.needs(projects.platforms)}
+    return {**({} if parts.replicator is None else parts.replicator.plan.demand), **own}
+
+
+def watch_builds(parts: ReplicationParts, context: NodeContext, fetch: FetchParts, watcher: BuildWatcher) -> None:
+    """Learn of projects from running builds, and make background downloads yield to those builds."""
+    if parts.keeper is not None:
+        watcher.project_limits = context.limits.projects
+    if parts.gate is not None:
+        quiet = context.limits.projects.quiet_duration
+        parts.gate.is_building = lambda: (
+            watcher.is_compiling or trio.current_time() < fetch.prefetcher.requested_at + quiet
+        )

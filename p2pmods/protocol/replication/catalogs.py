@@ -1,0 +1,197 @@
+"""The catalogs of one team: for each member, the sets of files that its projects need and the sets that it keeps.
+
+A member signs its own catalog, and every teammate stores it and passes it on, so it outlives the member's absence.
+A catalog is accepted only together with all of its sets, and until then the previous one stays. Sets are identified
+by their contents, so two members with the same project announce the same set.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.errors import MalformedData
+from p2pmods.protocol.identity.key import check_signature, node_id, public_key_from_id, sign
+from p2pmods.protocol.replication.messages import (
+    ID_SIZE,
+    MAX_KEPT_SETS,
+    MAX_MEMBERS,
+    MAX_SETS,
+    Announcement,
+    Catalog,
+    CatalogList,
+    CatalogVersion,
+    Cursor,
+    SetSummary,
+)
+from p2pmods.protocol.replication.needs import MAX_NEEDS, set_digest
+from p2pmods.protocol.wire.codec import encode_part, evolve
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.protocol.replication.needs import Need
+
+CATALOG_TTL: Final = 30 * 86400  # seconds after its signing for which a catalog is valid
+RENEW_INTERVAL: Final = 86400  # seconds after which an unchanged catalog is signed again
+MAX_CLOCK_ERROR: Final = 86400  # seconds by which a member's clock may be ahead
+# The quotas, in files. The first of each pair counts a file once for every set that has it, and the second only once.
+MEMBER_QUOTA: Final = 250_000, 100_000
+TEAM_QUOTA: Final = 2_000_000, 400_000
+FILE_OVERHEAD: Final = 4096  # bytes that a file takes besides its contents
+_DOMAIN: Final = "catalog"
+
+
+def disk_space(needs: Collection[Need]) -> int:
+    """Return the bytes that copies of these files take."""
+    return sum(map(attrgetter("size"), needs)) + FILE_OVERHEAD * len(needs)
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectSet:
+    """The files that one project needs."""
+
+    digest: bytes
+    needs: frozenset[Need] = field(compare=False, repr=False)
+
+    @classmethod
+    def of(cls, needs: Iterable[Need]) -> ProjectSet:
+        return cls(set_digest(needs := frozenset(needs)), needs)
+
+    @property
+    def prefix(self) -> bytes:
+        """The name of this set in `Announcement.kept`."""
+        return self.digest[:ID_SIZE]
+
+
+def fits(sets: Collection[ProjectSet], quota: tuple[int, int]) -> bool:
+    """Return whether `sets` are within MEMBER_QUOTA or TEAM_QUOTA."""
+    total = sum(len(item.needs) for item in sets)
+    return total <= quota[1] or (
+        total <= quota[0] and len(frozenset[object]().union(*(item.needs for item in sets))) <= quota[1]
+    )
+
+
+def within_quota(sets: Mapping[bytes, ProjectSet]) -> dict[bytes, ProjectSet]:
+    """Return those of a member's sets, by ID, that its teammates will accept. The first ones have priority."""
+    chosen = [item for item in sets.items() if 0 < len(item[1].needs) <= MAX_NEEDS][:MAX_SETS]
+    while not fits([item for _, item in chosen], MEMBER_QUOTA):
+        del chosen[len(chosen) * 9 // 10 :]
+    return dict(chosen)
+
+
+class Catalogs:
+    """The newest catalog of each member of the team `team`, and their sets.
+
+    `members` and `sets` are replaced rather than changed, so another thread may read them. `epoch` is random. In all
+    methods, `now` is Unix time.
+    """
+
+    def __init__(self, team: str, epoch: bytes) -> None:
+        self.team = team
+        self.members: Mapping[str, Catalog] = {}
+        self.sets: Mapping[bytes, ProjectSet] = {}
+        self.cursor = Cursor(epoch, 0)
+        self._changed_at: dict[str, int] = {}
+
+    def changes_since(self, cursor: Cursor) -> CatalogList:
+        """Return the response to ListCatalogs."""
+        after = cursor.position if cursor.epoch == self.cursor.epoch else 0
+        changed = (catalog.announcement for node, catalog in self.members.items() if self._changed_at[node] > after)
+        return CatalogList(self.cursor, tuple(CatalogVersion(item.node, item.serial) for item in changed))
+
+    def wants(self, node: str, serial: int, *, now: float) -> bool:
+        """Return whether a catalog with this serial would be news."""
+        known = self.members.get(node)
+        is_newer = len(self.members) < MAX_MEMBERS if known is None else serial > known.announcement.serial
+        return is_newer and now - CATALOG_TTL < serial < now + MAX_CLOCK_ERROR
+
+    def check(self, catalog: Catalog) -> None:
+        """Check what can be checked before the catalog's sets are downloaded. Raises MalformedData."""
+        announcement = catalog.announcement
+        check_signature(public_key_from_id(announcement.node), _DOMAIN, encode_part(announcement), catalog.signature)
+        if announcement.team != self.team:
+            raise MalformedData("catalog", "it is for another team")
+        if sum(summary.count for summary in announcement.sets) > MEMBER_QUOTA[0]:
+            raise MalformedData("catalog", "its member has announced too many files")
+
+    def add(self, catalog: Catalog, new_sets: Iterable[ProjectSet], *, now: float) -> None:
+        """Accept a catalog that has passed `check`, with the sets that were unknown. Raises MalformedData."""
+        announcement, new_sets = catalog.announcement, tuple(new_sets)
+        if not self.wants(announcement.node, announcement.serial, now=now):
+            return
+        members = {**self.members, announcement.node: catalog}
+        try:
+            sets = _sets_of(members, {**self.sets, **{item.digest: item for item in new_sets}})
+        except KeyError:
+            raise MalformedData("catalog", "one of its sets is missing") from None
+        if not fits({sets[summary.digest] for summary in announcement.sets}, MEMBER_QUOTA):
+            raise MalformedData("catalog", "its member has announced too many files")
+        if new_sets and not fits(sets.values(), TEAM_QUOTA):
+            raise MalformedData("catalog", "the team has announced too many files")
+        self._replace(announcement.node, members, sets)
+
+    def announce(
+        self,
+        key: Ed25519PrivateKey,
+        tag: str,
+        platform: str,
+        sets: Mapping[bytes, ProjectSet],
+        kept: Iterable[ProjectSet],
+        *,
+        now: float,
+    ) -> None:
+        """Sign this node's catalog if it has changed or is due. `sets` is a result of `within_quota`."""
+        summaries = tuple(SetSummary(name, item.digest, len(item.needs)) for name, item in sorted(sets.items()))
+        prefixes = b"".join(sorted({item.prefix for item in kept})[:MAX_KEPT_SETS])
+        new = Announcement(node_id(key), self.team, tag, int(now), platform, summaries, prefixes)
+        if (known := self.members.get(new.node)) is not None and known.announcement.serial < now + MAX_CLOCK_ERROR:
+            old = known.announcement
+            if evolve(new, serial=old.serial) == old and now < old.serial + RENEW_INTERVAL:
+                return
+            new = evolve(new, serial=max(new.serial, old.serial + 1))
+        elif known is None and len(self.members) >= MAX_MEMBERS:
+            return
+        members = {**self.members, new.node: Catalog(new, sign(key, _DOMAIN, encode_part(new)))}
+        known_sets = {**{item.digest: item for item in sets.values()}, **self.sets}
+        self._replace(new.node, members, _sets_of(members, known_sets))
+
+    def restore(self, catalogs: Iterable[Catalog], sets: Iterable[ProjectSet]) -> None:
+        """Add the catalogs that this node had accepted before it stopped. Raises KeyError if a set is missing."""
+        members = {catalog.announcement.node: catalog for catalog in catalogs}
+        known = _sets_of(members, {item.digest: item for item in sets})
+        for node in members:
+            self._replace(node, members, known)
+
+    def expire(self, *, now: float) -> None:
+        """Forget the catalogs that are too old."""
+        members = {node: item for node, item in self.members.items() if now - CATALOG_TTL < item.announcement.serial}
+        if len(members) < len(self.members):
+            self.members, self.sets = members, _sets_of(members, self.sets)
+            self._changed_at = {node: self._changed_at[node] for node in members}
+
+    def _replace(self, node: str, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]) -> None:
+        self.members, self.sets = members, sets
+        self.cursor = Cursor(self.cursor.epoch, self.cursor.position + 1)
+        self._changed_at[node] = self.cursor.position
+
+
+def _sets_of(members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]) -> dict[bytes, ProjectSet]:
+    """Return the sets that some member has announced. Raises KeyError if one is not in `sets`."""
+    return {item.digest: sets[item.digest] for catalog in members.values() for item in catalog.announcement.sets}
+
+
+def keepers(members: Mapping[str, Catalog], tag: str) -> dict[bytes, set[str]]:
+    """Return the members that claim to have each set completely, by the set's prefix.
+
+    Claims from before the team's secret was rotated do not count, because their member may have been revoked.
+    """
+    found: dict[bytes, set[str]] = {}
+    for node, catalog in members.items():
+        kept = catalog.announcement.kept if catalog.announcement.tag == tag else b""
+        for offset in range(0, len(kept), ID_SIZE):
+            found.setdefault(kept[offset : offset + ID_SIZE], set()).add(node)
+    return found

@@ -1,0 +1,116 @@
+"""The messages with which teammates exchange their catalogs, which use the numbers 110 to 119."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from p2pmods.protocol.identity.key import NODE_ID_SIZE, SIGNATURE_SIZE
+from p2pmods.protocol.replication.needs import DIGEST_SIZE, MAX_NEEDS
+from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, message, part, size
+
+MAX_MEMBERS: Final = 1000  # catalogs of one team, so that a list of them fits in one message
+MAX_SETS: Final = 256  # sets in one catalog
+MAX_KEPT_SETS: Final = 4000  # sets that one catalog lists as complete
+ID_SIZE: Final = 8  # bytes in a project's ID, in an epoch, and in the prefix of a digest that marks a set as kept
+PUBLISHED: Final = bytes(ID_SIZE)  # the ID of the set of versions that a member has published, which seeds keep
+
+
+@part
+class SetSummary:
+    """An announced set of `count` files. `id` is random, and stays the same when the project changes."""
+
+    id: bytes = attrs.field(validator=size(ID_SIZE))
+    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
+    count: int = attrs.field(validator=between(1, MAX_NEEDS))
+
+
+@part
+class Announcement:
+    """What one member needs and keeps.
+
+    `tag` is the discovery tag of the team's secret, and `serial` the Unix time, when it was signed. `platform` is
+    GOOS-GOARCH, or "". `kept` is a concatenation of the digest prefixes of the sets that it has completely.
+    """
+
+    node: str = attrs.field(validator=size(NODE_ID_SIZE))
+    team: str = attrs.field(validator=at_most(63))
+    tag: str = attrs.field(validator=at_most(64))
+    serial: int = attrs.field(validator=between(0, MAX_INT))
+    platform: str = attrs.field(validator=at_most(32))
+    sets: tuple[SetSummary, ...] = attrs.field(validator=at_most(MAX_SETS))
+    kept: bytes = attrs.field(validator=at_most(MAX_KEPT_SETS * ID_SIZE))
+
+
+@part
+class CatalogVersion:
+    """The serial of one member's catalog."""
+
+    node: str = attrs.field(validator=size(NODE_ID_SIZE))
+    serial: int = attrs.field(validator=between(0, (1 << 32) - 1))
+
+
+@part
+class Cursor:
+    """A position in a node's log of changed catalogs. `epoch` is random, and changes when the node restarts."""
+
+    epoch: bytes = attrs.field(validator=size(ID_SIZE))
+    position: int = attrs.field(validator=between(0, MAX_INT))
+
+
+@message(110)
+class CatalogsChanged:
+    """Notice: the sender's log has reached `cursor`."""
+
+    cursor: Cursor
+
+
+@message(111)
+class ListCatalogs:
+    """Request: which catalogs have changed since `cursor`? The response is CatalogList."""
+
+    cursor: Cursor
+
+
+@message(112)
+class CatalogList:
+    """Response: the changed catalogs, and the cursor for the next request."""
+
+    cursor: Cursor
+    versions: tuple[CatalogVersion, ...] = attrs.field(validator=at_most(MAX_MEMBERS))
+
+
+@message(113)
+class GetCatalog:
+    """Request for a member's catalog. The response is Catalog."""
+
+    node: str = attrs.field(validator=size(NODE_ID_SIZE))
+
+
+@message(114)
+class Catalog:
+    """Response: an announcement that its member has signed, so that any teammate can pass it on."""
+
+    announcement: Announcement
+    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+
+
+@message(115)
+class GetFingerprints:
+    """Request for the fingerprint of each file in a set, in the order of the files. The response is SetFollows."""
+
+    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
+
+
+@message(116)
+class GetNeeds:
+    """Request for the files of a set whose bits are set in `wanted`. The response is SetFollows."""
+
+    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
+    wanted: bytes = attrs.field(validator=at_most(MAX_NEEDS // 8))
+
+
+@message(117)
+class SetFollows:
+    """Response with a body: fingerprints, or one line for each file."""

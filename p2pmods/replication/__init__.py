@@ -1,0 +1,11 @@
+"""Keeps the files that projects need before a build asks for them: this machine's projects, and its teammates'.
+
+`keeper.py` fetches what this machine's projects need. For a team, start with `replicator.py`, which announces those
+projects and copies the teammates' ones:
+
+- `exchange.py` gossips the members' catalogs, and `team.py` saves them.
+- `plan.py` works out what to announce and what to keep, using the rules in `p2pmods.protocol.replication`.
+- `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
+
+`gate.py` decides when any of this may run.
+"""

@@ -1,0 +1,64 @@
+"""The reports on this machine's projects and their replication."""
+
+from typing import NotRequired, TypedDict
+
+
+class CopiesReport(TypedDict):
+    """The machines that have all announced files of a project, including this one."""
+
+    online: int
+    total: int
+    partial: bool  # whether a build also needs files that are not announced
+    single: int  # announced files that no other machine has
+
+
+class ProjectReport(TypedDict):
+    """Whether a project can build offline. Older nodes omit the optional keys."""
+
+    directory: str
+    at: float
+    modules: int
+    missing: int  # files
+    names: list[str]  # the first missing files
+    added: NotRequired[bool]
+    local: NotRequired[bool]
+    exists: NotRequired[bool]
+    copies: CopiesReport | None  # None unless it is announced to a team
+
+
+class ReplicationReport(TypedDict):
+    """The background work of a running node."""
+
+    mode: str  # the `replicate` setting as it is in effect: `team` or `own`
+    unasked: list[str]  # the teams whose projects this machine would keep if the user agreed
+    kept: int  # teammates' projects that are complete on this machine
+    skipped: int  # teammates' projects for which `disk_limit` has no room
+    problem: str | None  # why files that are missing are not being fetched
+    code: str  # that of the problem
+
+
+class ProjectsReport(TypedDict):
+    """`projects --json`, and the response to `GET projects`."""
+
+    projects: list[ProjectReport]
+    replication: NotRequired[ReplicationReport | None]
+
+
+class ProjectsSummary(TypedDict):
+    """`projects` of `status --json`. The first five keys count projects."""
+
+    count: int
+    ready: int
+    announced: int
+    partial: int
+    single: int  # those that need a file that no other machine has
+    min_copies: int | None  # of any announced project
+    min_online: int | None
+    replication: ReplicationReport | None
+
+
+class TeamUseReport(TypedDict):
+    """The IDs of the teammates that have a version's zip, and of those whose projects need it."""
+
+    have: list[str]
+    need: list[str]
