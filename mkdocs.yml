@@ -16,6 +16,7 @@ nav:
   - Guides:
       - guides/office.md
       - guides/teams.md
+      - guides/projects.md
       - guides/private-modules.md
       - guides/build-cache.md
       - guides/classroom.md
@@ -58,6 +59,7 @@ nav:
       - protocol/transfer.md
       - protocol/proofs.md
       - protocol/compiled.md
+      - protocol/replication.md
 validation:
   omitted_files: warn
   unrecognized_links: warn
