@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.api.authentication import sent_secret
@@ -39,6 +40,17 @@ _ALLOW: Final = ("Allow", "GET, HEAD")
 _NOT_TOKENS: Final = ("", "-", "sumdb", CACHED_ONLY)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Apis:
+    """The parts of the API to which `App` dispatches requests."""
+
+    module_proxy: ModuleProxyApi
+    sumdb: SumdbApi
+    control: ControlApi
+    publishing: PublishApi
+    public_modules: PublicModulesApi
+
+
 class App:
     """The node's HTTP application: the request handler and the hooks that `Server` calls."""
 
@@ -46,11 +58,7 @@ class App:
         self,
         sessions: SessionRegistry,
         go_sessions: GoSessions,
-        module_proxy: ModuleProxyApi,
-        sumdb: SumdbApi,
-        control: ControlApi,
-        publishing: PublishApi,
-        public_modules: PublicModulesApi,
+        apis: Apis,
         authenticator: Authenticator,
         hosts: frozenset[str],
         *,
@@ -65,11 +73,11 @@ class App:
         """
         self._sessions = sessions
         self._go_sessions = go_sessions
-        self._module_proxy = module_proxy
-        self._sumdb = sumdb
-        self._control = control
-        self._publishing = publishing
-        self._public_modules = public_modules
+        self._module_proxy = apis.module_proxy
+        self._sumdb = apis.sumdb
+        self._control = apis.control
+        self._publishing = apis.publishing
+        self._public_modules = apis.public_modules
         self._authenticator = authenticator
         self._hosts = hosts
         self._searches = PrefixSearches()

@@ -71,10 +71,11 @@ class Server:
     - `on_error` receives the exceptions of handlers (the client gets a 500) and of connections.
     - `is_urgent` receives the head of a request that arrives while the server is full, and decides whether it may use
       a reserved connection.
-    - `downloaded` returns the number of bytes that handlers have downloaded so far, which tells a stopping server
-      that they are still making progress.
     - `on_exchange` is called when a response has ended, except for a pre-rendered one. It must not block.
     - `tls` returns the context for a new connection, and makes this an HTTPS server.
+
+    The owner may set `downloaded` to a function that returns the number of bytes that handlers have downloaded so
+    far, which tells a stopping server that they are still making progress.
 
     A full HTTP server responds with 503. A full HTTPS server cannot do that without a handshake, and anyone on the
     network can fill it. It closes the connections that have stalled the longest, or else lets new ones wait.
@@ -90,13 +91,12 @@ class Server:
         body_limit: BodyLimit = lambda _method, _path, _headers: 0,
         on_error: OnError = lambda _request, _error: None,
         is_urgent: Callable[[bytes], bool] | None = None,
-        downloaded: Callable[[], int] = lambda: 0,
         is_exempt: Callable[[Request], bool] = lambda _request: False,
         on_exchange: Callable[[Exchange], None] = lambda _exchange: None,
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         self._is_urgent = is_urgent
-        self._downloaded = downloaded
+        self.downloaded: Callable[[], int] = lambda: 0
         self._aborted = False
         self._limits = limits
         self._context = ServerContext(
@@ -183,7 +183,7 @@ class Server:
     async def _drain(self) -> None:
         """Wait until all connections have ended, or until the server gives up on them."""
         context, limits = self._context, self._limits
-        context.progress_at, downloaded = trio.current_time(), self._downloaded()
+        context.progress_at, downloaded = trio.current_time(), self.downloaded()
         is_announced = False
         with trio.move_on_after(limits.shutdown_timeout):
             while self._connections and not self._aborted:
@@ -191,7 +191,7 @@ class Server:
                     break
                 with trio.move_on_after(limits.check_interval):
                     await self.wait_no_connections()
-                if downloaded != (downloaded := self._downloaded()):
+                if downloaded != (downloaded := self.downloaded()):
                     context.progress_at = trio.current_time()
                 if not is_announced and (requests := self._count_busy()):
                     is_announced = True

@@ -30,14 +30,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.config.privacy import Privacy
     from p2pmods.errors import SumdbSecurityError
     from p2pmods.gomod.module import FileKey, ModuleVersion
     from p2pmods.ingest.limits import PeerFetchLimits
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb_client.interface import DatabaseAlarm, Proof, SumdbClient
-    from p2pmods.sumdb_client.peer_source import PeerSumdbSource
     from p2pmods.trust.file_verification import ExpectedHash
     from p2pmods.upstream.goproxy_list import Upstream
 
@@ -142,8 +140,7 @@ class PeerSumdbClient:
         url: str | None,
         nursery: Tasks,
         on_alarm: Callable[[DatabaseAlarm], None],
-        peers: Callable[[], PeerSumdbSource],
-        privacy: Privacy,
+        peering: SumdbPeering,
         limits: PeerFetchLimits,
     ) -> None:
         self.limits = limits
@@ -163,7 +160,7 @@ class PeerSumdbClient:
             url=url,
             nursery=nursery,
             on_alarm=freeze_both,
-            peering=SumdbPeering(peers=peers, privacy=privacy),
+            peering=peering,
             limits=sumdb.limits,
         )
         self._client: CachingSumdbClient | None = None

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.api.access_log import AccessLog
-from p2pmods.api.app import App
+from p2pmods.api.app import Apis, App
 from p2pmods.api.authentication import Authenticator
 from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
@@ -211,14 +211,17 @@ def _app_builder(
             data=config.data,
             control_token=None if is_tls else context.control_token,
         )
+        apis = Apis(
+            module_proxy=module_proxy,
+            sumdb=sumdb_api,
+            control=control_api,
+            publishing=publishing,
+            public_modules=public_modules,
+        )
         return App(
             core.sessions,
             control.go_sessions,
-            module_proxy,
-            sumdb_api,
-            control_api,
-            publishing,
-            public_modules,
+            apis,
             authenticator,
             allowed_hosts((*config.allowed_hosts, context.host)),
             is_tls=is_tls,
@@ -268,7 +271,7 @@ def _build_server(
         on_error=log_error,
         on_exchange=record,
         is_urgent=app.is_urgent if certificate is None else None,
-        downloaded=bytes_downloaded,
         tls=None if certificate is None else certificate.context,
     )
+    server.downloaded = bytes_downloaded
     return server, counts

@@ -69,8 +69,7 @@ def build_sumdb(
         url=setting.url,
         nursery=context.background,
         on_alarm=on_alarm,
-        peers=core.swarms.sumdb_peers,
-        privacy=core.privacy,
+        peering=SumdbPeering(peers=core.swarms.sumdb_peers, privacy=core.privacy),
         limits=context.limits.for_peers,
     )
     return SumdbParts(client=client, for_peers=for_peers)

@@ -78,8 +78,7 @@ async def open_clients(data: Path, source: LogSource, **overrides: int) -> Async
             url=None,
             nursery=nursery,
             on_alarm=alarms.append,
-            peers=NoPeers,
-            privacy=FixedPrivacy(),
+            peering=SumdbPeering(peers=NoPeers, privacy=FixedPrivacy()),
             limits=limits,
         )
         yield Clients(upstream, main, for_peers, memory_cache, alarms)
