@@ -1,0 +1,98 @@
+"""`p2pmods projects`, and an outage drill that uses only `init`, `join`, `git` and `go`."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+import pytest
+import trio
+
+from p2pmods.config.joined_swarms import format_invite
+from simulations.virtual.git_repos import GitHost
+from tests.cli.commands.test_init import SECRET, TEAM, impatient, machine  # noqa: F401 - fixtures
+from tests.cli.runner import is_one_error
+from tests.cli.world import COLOR, GREET, NEWER, World
+from tests.polling import wait_until
+from tests.scripts import require_git
+
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")
+AUTHOR = {f"GIT_{role}_{key}": "a@example.com" for role in ("AUTHOR", "COMMITTER") for key in ("NAME", "EMAIL")}
+
+
+async def listed(run):
+    return json.loads((await run("projects", "--json")).out)["projects"]
+
+
+@pytest.mark.go
+async def test_the_list_is_edited_while_the_node_is_stopped(home):
+    world = World(home)
+    project = world.project(GREET, COLOR)
+    async with world.upstream.running():
+        assert "No projects are known yet" in (await world.p2pmods("projects")).out
+        assert (await world.p2pmods("get", GREET.path + "@v1.0.0")).status == 0
+        assert f"Added {project}." in (await world.p2pmods("projects", "add", project)).out
+        assert "2 files missing" in (await world.p2pmods("projects")).out
+        assert (await world.p2pmods("get", ".", cwd=project)).status == 0
+    assert "1 of 1 project can build offline" in (await world.p2pmods("status")).out
+    assert str(project) in (await world.p2pmods("why", str(GREET))).out
+    assert (await world.p2pmods("projects", "remove", cwd=project)).status == 0
+    assert (await world.p2pmods("check", cwd=project)).status == 0
+    assert await listed(world.p2pmods) == []
+    for action, message in (("add", "is not a directory"), ("remove", "no project is known")):
+        refused = await world.p2pmods("projects", action, home / "none")
+        assert is_one_error(refused.err)
+        assert message in refused.err
+
+
+@needs_linux
+@pytest.mark.go
+@pytest.mark.usefixtures("impatient")
+async def test_earlier_member_is_told_once_how_to_agree(machine):  # noqa: F811
+    ann = machine("ann")
+    ann.env["P2PMODS_REPLICATE"] = ""
+    assert (await ann.run("swarm", "join", format_invite(TEAM))).status == 0
+    await ann.set_up("init")
+    assert [("init office` again" in (await ann.run("status")).out) for _ in range(2)] == [True, False]
+    assert json.loads((await ann.run("status", "--json")).out)["projects"]["replication"]["mode"] == "own"
+    assert "teammates" in await ann.set_up("init", "office")
+
+    async def has_agreed():
+        return json.loads((await ann.run("status", "--json")).out)["projects"]["replication"]["mode"] == "team"
+
+    await wait_until(has_agreed, interval=0.5)
+
+
+@needs_linux
+@pytest.mark.go
+@pytest.mark.timeout(300)
+async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machine):  # noqa: F811
+    require_git()
+    ann, bob = machine("ann"), machine("bob")
+    world, host = ann.world, GitHost(ann.world.home / "host")
+    host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n", "secret.go": "package secret\n"}, SECRET.version)
+    ann.env |= {"P2PMODS_REPLICATE": "", "GOMODCACHE": str(ann.home / "mod"), **host.extra_env}
+    bob.env |= {"P2PMODS_REPLICATE": "", "GOMODCACHE": str(bob.home / "mod"), "GIT_ALLOW_PROTOCOL": "file"}
+
+    async def shell(user, line, directory):
+        env = {**os.environ, **AUTHOR, **user.env}
+        await trio.run_process(["sh", "-ec", line], env=env, cwd=directory)
+
+    project = world.project(COLOR)
+    imports = "".join(f'import _ "{module.path}"\n' for module in (COLOR, NEWER, SECRET))
+    await shell(ann, "go mod download", project)  # She has used this module since before p2pmods.
+    command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
+    await bob.set_up("join", command)
+    (project / "main.go").write_text(f"package main\n\n{imports}\nfunc main() {{}}\n")
+    await shell(ann, f"go get {NEWER} {SECRET}; git init -q; git add .; git commit -qm first", project)
+
+    async def is_replicated():
+        copies = [item["copies"] for item in await listed(ann.run)]
+        return copies == [{"total": 2, "online": 2, "partial": False, "single": 0}]
+
+    await wait_until(is_replicated, timeout=180, interval=1)
+    assert (await ann.run("stop")).status == 0
+    world.upstream.files.clear()
+    await shell(bob, f"git clone -q {project} clone; cd clone; go build -o {os.devnull} .", bob.home)
+    assert not any("secret" in path for path in world.upstream.requests)
