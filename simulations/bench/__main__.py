@@ -31,7 +31,7 @@ from simulations.bench.startup import start_rows
 from simulations.bench.table import Row, format_table
 from simulations.bench.team_server import caddy_mirror
 from simulations.bench.upgrade_mirrors import KNOWN_UPGRADES, huge_upgrade, project_upgrade
-from simulations.bench.upgrades import CASES, MEMORY_CASE, memory_rows, upgrade_rows
+from simulations.bench.upgrades import CASES, FETCHED_CASE, MEMORY_CASE, fetched_rows, memory_rows, upgrade_rows
 from simulations.bench.workspace import Workspace, build_tool, open_workspace, users_proxy
 from simulations.lab.netns import unavailable_reason
 
@@ -50,7 +50,7 @@ PARTS: Final = (*DEFAULT_PARTS, "held", "far", "upgrade", *SERVER_PARTS)  # The 
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 # The parts that always use the built-in upstream.
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
-UPGRADE_CASES: Final = (*CASES, MEMORY_CASE)
+UPGRADE_CASES: Final = (*CASES, FETCHED_CASE, MEMORY_CASE)
 
 
 def main(arguments: list[str]) -> int:
@@ -200,11 +200,15 @@ def _measure_upgrades(workspace: Workspace, options: argparse.Namespace) -> list
     for tool in TOOLS:
         build_tool(workspace, tool)
     rows = []
-    if cases := [case for case in options.cases if case in CASES]:
+    cases = [case for case in options.cases if case in CASES]
+    if cases or FETCHED_CASE in options.cases:
         proxy = users_proxy(workspace.go, os.environ, options.upstream)
         for name in options.upgrade or KNOWN_UPGRADES:
             upgrade = project_upgrade(workspace, name, proxy, options.cache)
-            rows += _run(f"upgrade of {name}", partial(upgrade_rows, workspace, upgrade, cases))
+            if cases:
+                rows += _run(f"upgrade of {name}", partial(upgrade_rows, workspace, upgrade, cases))
+            if FETCHED_CASE in options.cases:
+                rows += _run(f"fetched upgrade of {name}", partial(fetched_rows, workspace, upgrade))
     if MEMORY_CASE in options.cases:
         rows += _run("upgrade of a huge zip", lambda: memory_rows(workspace, huge_upgrade(workspace)))
     return rows

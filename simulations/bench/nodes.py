@@ -116,7 +116,9 @@ def running_node(
         settings += ["--peer", peer]
     settings += ["--upstream", proxy.goproxy, "--sumdb", proxy.gosumdb]
     arguments = python(*program, "up", *settings)
-    environ = {**workspace.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}"), **(environ or {})}
+    # Background downloads for projects would distort what the benchmarks measure.
+    defaults = workspace.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}", P2PMODS_REPLICATE="off")
+    environ = {**defaults, **(environ or {})}
     with Child(arguments, directory=ROOT, environ=environ, deadline=NODE_TIMEOUT, cores=cores) as child:
         url = child.read_line("ready ")
         yield BenchNode(data, url, child, time.monotonic() - child.started, environ)

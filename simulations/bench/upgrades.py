@@ -14,7 +14,8 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
-from simulations.bench.children import BenchFailed
+from simulations.bench.children import BenchFailed, Child
+from simulations.bench.git_project import clone, commit_release, git
 from simulations.bench.graphs import download_into
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import Distance
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 GO_ALONE: Final = "go alone"
 DELTAS: Final = "deltas"
 DELTAS_OFF: Final = "deltas off"
+FETCHED: Final = "a minute after git fetch"
+FILE_PROXY: Final = "file:// proxy"
 
 SLOW: Final = Distance(50, 10, rounds=1)
 FAST: Final = Distance(50, 500, rounds=1)
@@ -60,6 +63,8 @@ CASES: Final = {
     "redirect": Case(SLOW, GO_ALONE, ("-redirect",)),
 }
 MEMORY_CASE: Final = "memory"
+FETCHED_CASE: Final = "fetched"
+FETCH_DELAY: Final = 60.0  # Seconds from `git fetch` to the merge.
 # The targets against `go` alone, by upgrade. Against deltas off, every upgrade has the same target.
 BYTES_TARGETS: Final = {"caddy": Target("≤", 0.30), "restic": Target("≤", 0.58)}
 TIME_TARGETS: Final = {"caddy": Target("≤", 0.35)}
@@ -103,6 +108,22 @@ def case_rows(upgrade: str, case: str, deltas: Sequence[Sample], baseline: Seque
     return [
         Row(f"{name}: time", "s", seconds[0], seconds[1], targets[0]),
         Row(f"{name}: bytes", "MB", sent[0], sent[1], targets[1], (f"{requests} zip requests",)),
+    ]
+
+
+def fetched_rows(workspace: Workspace, upgrade: Upgrade) -> list[Row]:
+    """Measure merging a fetched commit with the new release and running `go mod download`, on a slow link."""
+    samples: dict[str, list[Sample]] = {FETCHED: [], FILE_PROXY: [], GO_ALONE: []}
+    with _machine_with_old_release(workspace, upgrade) as machine:
+        for number in range(workspace.plan.upgrade_rounds):
+            for mode in sorted(samples, reverse=number % 2 == 1):
+                samples[mode].append(machine.measure_merge(mode))
+    seconds = {mode: tuple(sample.seconds for sample in some) for mode, some in samples.items()}
+    name, requests = f"{upgrade.name}, {FETCHED}", tuple(sample.zip_requests for sample in samples[FETCHED])
+    return [
+        Row(f"{name} / {FILE_PROXY}", "s", seconds[FETCHED], seconds[FILE_PROXY], Target("≤", 1.15)),
+        Row(f"{name} / {GO_ALONE}", "s", seconds[FETCHED], seconds[GO_ALONE]),
+        Row(f"{name}: downloads from the upstream", "", requests, (), Target("=", 0)),
     ]
 
 
@@ -175,10 +196,37 @@ class _Machine:
         print(f"bench: {where}, {mode}: {seconds:.2f} s, {sample.sent / 1e6:.2f} MB", file=sys.stderr, flush=True)
         return sample
 
+    def measure_merge(self, mode: str) -> Sample:
+        """Fetch, merge and download the new release, and then undo that. `zip_requests` counts all downloads."""
+        mirror, snapshots = self.upgrade.mirror, (Snapshot(self.cache), Snapshot(self.data))
+        with far_upstream(self.workspace, mirror.modules, SLOW) as remote, ExitStack() as stack:
+            origin = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=remote.disk)), "origin")
+            commit_release(origin, self.upgrade.old.directory)
+            work, goproxy = clone(origin, origin.with_name("work")), mirror.proxy.goproxy
+            if mode == FETCHED:
+                node = stack.enter_context(self.node(remote, mode))
+                node.command("projects", "add", str(work))
+                _wait_idle(node)
+                goproxy = node.url
+            commit_release(origin, mirror.graph.directory)
+            git(work, "fetch")
+            time.sleep(FETCH_DELAY if mode == FETCHED else 0)
+            proxy = Proxy(mirror.modules.as_uri() if mode == FILE_PROXY else goproxy, mirror.proxy.gosumdb)
+            before, start = upstream_requests(remote), time.monotonic()
+            git(work, "merge", "--ff-only")
+            command, environ = [str(remote.go), "mod", "download"], remote.environ(proxy, GOMODCACHE=str(self.cache))
+            with Child(command, directory=work, environ=environ, deadline=remote.plan.download_deadline) as child:
+                child.finish()
+            seconds, requests = time.monotonic() - start, list((upstream_requests(remote) - before).elements())
+        for snapshot in snapshots:
+            snapshot.restore()
+        print(f"bench: {self.upgrade.name}, {mode}: {seconds:.2f} s, {len(requests)} requests", file=sys.stderr)
+        return Sample(seconds, 0, sum(line.startswith("GET ") for line in requests), 0)
+
     @contextmanager
     def node(self, remote: Workspace, mode: str) -> Iterator[BenchNode]:
         """Start a node, which has not measured the link yet, and wait for its first scan of the cache."""
-        settings = {"P2PMODS_DELTA_DOWNLOADS": "false"} if mode == DELTAS_OFF else {}
+        settings = {DELTAS_OFF: {"P2PMODS_DELTA_DOWNLOADS": "false"}, FETCHED: {"P2PMODS_REPLICATE": "own"}}.get(mode)
         proxy = self.upgrade.mirror.proxy
         with running_node(remote, self.data, proxy, module_cache=self.cache, environ=settings) as node:
             node.require_proven(remote.plan.proof_deadline)

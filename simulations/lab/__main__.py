@@ -27,7 +27,9 @@ from simulations.lab import (
     idle,
     lan_overhead,
     origin_failures,
+    outage_drill,
     privacy_canary,
+    replication_cost,
     server,
     simultaneous_start,
     suspend_resume,
@@ -51,10 +53,12 @@ from simulations.lab.synthetic_projects import SYNTHETIC_PROJECTS
 from simulations.lab.team_privacy import search_outside_team
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from simulations.bench.upgrade_mirrors import Upgrade
     from simulations.lab.machines import Project
     from simulations.lab.netns import Lab
+    from simulations.lab.office import Office
 
 T = TypeVar("T")
 
@@ -119,9 +123,7 @@ def _lan_overhead(options: argparse.Namespace, base: Path) -> int:
 
 
 def _upgrade(options: argparse.Namespace, base: Path) -> int:
-    with open_workspace(FULL) as workspace:
-        proxy = users_proxy(workspace.go, os.environ, options.upstream)
-        releases = project_upgrade(workspace, options.project, proxy, options.cache)
+    releases = _releases(options)
     project, environ = upgrade.new_release(releases), base_environ(_go())
     with open_lab(options.machines, uplink_mbit=options.uplink, lan_mbit=options.lan) as lab:
         single, machines = (_machines(lab, base / name, environ, options.older) for name in ("alone", "mesh"))
@@ -133,6 +135,31 @@ def _upgrade(options: argparse.Namespace, base: Path) -> int:
     _write(options, [asdict(alone), asdict(together)])
     is_missed = together.upstream_bytes > upgrade.MAX_RATIO * alone.upstream_bytes
     return _report_failures([alone, together]) or int(is_missed)
+
+
+def _releases(options: argparse.Namespace) -> Upgrade:
+    with open_workspace(FULL) as workspace:
+        proxy = users_proxy(workspace.go, os.environ, options.upstream)
+        return project_upgrade(workspace, options.project, proxy, options.cache)
+
+
+def _replication_cost(options: argparse.Namespace, base: Path) -> int:
+    checks = []
+    for case in _chosen(options.only, {name: name for name in ("fetch", "idle", "build")}):
+        with _open(options, base) as (lab, project, environ):
+            machines = _machines(lab, base / case, environ)
+            if case == "fetch":
+                single = _machines(lab, base / "alone", environ)[0]
+                checks += replication_cost.fetch_together(lab, single, machines, _releases(options), environ)
+                continue
+            with running_upstream(lab, project.modules, environ):
+                if case == "idle":
+                    checks += replication_cost.measure_idle(machines[:2], project)
+                else:
+                    checks += replication_cost.build_during_copying(machines[0], machines[1], project, options.rounds)
+    print(_aligned(team_setup.table(checks)))
+    _write(options, [asdict(check) for check in checks])
+    return 0 if all(check.passed for check in checks) else 1
 
 
 def _report_failures(storms: Sequence[StormResult]) -> int:
@@ -210,8 +237,15 @@ def _canary(options: argparse.Namespace, base: Path) -> int:
 
 
 def _team_setup(options: argparse.Namespace, base: Path) -> int:
+    return _in_office(options, base, team_setup.MIXED_CASES if options.older else team_setup.CASES)
+
+
+def _outage(options: argparse.Namespace, base: Path) -> int:
+    return _in_office(options, base, outage_drill.CASES)
+
+
+def _in_office(options: argparse.Namespace, base: Path, cases: Mapping[str, Callable[[Office], None]]) -> int:
     options.project = "caddy"
-    cases = team_setup.MIXED_CASES if options.older else team_setup.CASES
     project, checks = _project(options, base), []
     for name, case in _chosen(options.only, {name: (name, case) for name, case in cases.items()}):
         with (
@@ -292,6 +326,8 @@ _SCENARIOS: Final = {
     "breakages": _origin_failures,
     "canary": _canary,
     "team": _team_setup,
+    "outage": _outage,
+    "replication": _replication_cost,
     "server": _server,
     "sleeper": _suspend_resume,
     "quiet": _idle,
@@ -356,7 +392,7 @@ def _parser() -> argparse.ArgumentParser:
         default="caddy",
         help="use this project: caddy, prometheus, bigzip, mixed or a MODULE@VERSION with a go.sum (default: caddy)",
     )
-    add("--rounds", type=int, default=5, metavar="N", help="run N rounds of `overhead` (default: 5)")
+    add("--rounds", type=int, default=5, metavar="N", help="run N rounds of `overhead` or `replication` (default: 5)")
     add("--package", default="./cmd/caddy", help="build this package in `compiled` (default: %(default)s)")
     add(
         "--round-trip",
@@ -376,7 +412,7 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--only",
         metavar="NAME,…",
-        help="run only these cases of `room`, `faults`, `canary`, `team` or `server` (default: all)",
+        help="run only these cases of a scenario that has several (default: all)",
     )
     add(
         "--mirror",

@@ -100,9 +100,9 @@ def measure_idle(
         before = [interface_counters(machine) for machine in machines]
         files = [_change_times(machine.directory) for machine in machines]
         with capturing(machines[0].host, base / "frames", environ):
-            first = [_process_counters(node.pid) for node in nodes]
+            first = [process_counters(node.pid) for node in nodes]
             time.sleep(MEASUREMENT_DURATION)
-            last = [_process_counters(node.pid) for node in nodes]
+            last = [process_counters(node.pid) for node in nodes]
         after = [interface_counters(machine) for machine in machines]
         usages = [node.usage() for node in nodes]
         minutes, costs = MEASUREMENT_DURATION / 60, []
@@ -143,12 +143,12 @@ def _start_node(machine: Machine, project: Project, role: str, swarm: str) -> Ch
 
 def _have_no_work(nodes: Sequence[Child]) -> bool:
     """Return whether each node uses less than half a second of CPU time in the next 30 seconds."""
-    before = [_process_counters(node.pid)[0] for node in nodes]
+    before = [process_counters(node.pid)[0] for node in nodes]
     time.sleep(30)
-    return all(_process_counters(node.pid)[0] < cpu + 0.5 for node, cpu in zip(nodes, before, strict=True))
+    return all(process_counters(node.pid)[0] < cpu + 0.5 for node, cpu in zip(nodes, before, strict=True))
 
 
-def _process_counters(pid: int) -> tuple[float, int]:
+def process_counters(pid: int) -> tuple[float, int]:
     """Return the CPU seconds that a process has used, and the bytes that it has written to disk."""
     cpu_clock = ~pid << 3 | 2  # The result of clock_getcpuclockid(3). It counts nanoseconds, and /proc only ticks.
     io = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text(encoding="ascii").splitlines())

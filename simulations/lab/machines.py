@@ -138,6 +138,7 @@ class Machine:
         settings = {**self._environ, **go_settings(self.directory / "gopath")}
         return {
             "P2PMODS_LOG": "debug",
+            "P2PMODS_REPLICATE": "off",  # Background downloads would distort what the scenarios measure.
             **settings,
             "GOMODCACHE": str(self.directory / "modcache"),
             "HOME": str(self.directory),

@@ -40,7 +40,7 @@ def share(office: Office) -> None:
     ada, bob, cy, dan, _ = office.machines.values()
     team, packets = [ada, bob, cy], dan.directory.with_name("packets")
     office.stack.enter_context(capturing(dan.host, packets, dan.settings()))
-    _start_in_foreground(office, dan, is_recorded=True)
+    start_in_foreground(office, dan, is_recorded=True)
     _set_up(office, team)
     _download_libraries(office, team, office.private[:2])
     _check_sharing(office, "fresh", team, office.public[:2], office.private[0])
@@ -51,7 +51,7 @@ def share(office: Office) -> None:
     _must_build(ada, office.public[2])  # The restarted nodes must find modules that were cached before.
     for machine in (*team, dan):
         machine.kill_node()
-    _start_in_foreground(office, dan, is_recorded=True)
+    start_in_foreground(office, dan, is_recorded=True)
     for machine in reversed(team):  # cy starts while nobody that it knows is online.
         machine.p2pmods("restart")
     _check_connected(office, "restarted", team)
@@ -120,7 +120,7 @@ def older_joins(office: Office) -> None:
 def older_creates(office: Office) -> None:
     """Check a team that the older version created and this version joined."""
     ada, bob, cy, *_ = office.machines.values()
-    invite = _invite(_start_older(office, bob, "create", TEAM, "--private", PRIVATE_PATTERN))
+    invite = find_invite(_start_older(office, bob, "create", TEAM, "--private", PRIVATE_PATTERN))
     for machine in (ada, cy):
         machine.p2pmods("join", invite, *_CONSENT)
     _check_mixed(office)
@@ -132,21 +132,21 @@ MIXED_CASES: Final = {"older-joins": older_joins, "older-creates": older_creates
 
 def _set_up(office: Office, team: Sequence[Workstation]) -> str:
     """Run one command on each machine, and return the invite."""
-    invite = _invite(team[0].p2pmods("init", TEAM, "--private", PRIVATE_PATTERN, *_CONSENT))
+    invite = find_invite(team[0].p2pmods("init", TEAM, "--private", PRIVATE_PATTERN, *_CONSENT))
     for machine in team[1:]:
         machine.p2pmods("join", invite, *_CONSENT)
     _check_connected(office, "fresh", team)
     return invite
 
 
-def _invite(output: str) -> str:
+def find_invite(output: str) -> str:
     found = _INVITE.search(output)
     if found is None:
         raise BenchFailed(f"no invite in the output: {output[-600:]}")
     return found[0]
 
 
-def _start_in_foreground(office: Office, machine: Workstation, *, is_recorded: bool = False) -> None:
+def start_in_foreground(office: Office, machine: Workstation, *, is_recorded: bool = False) -> None:
     """Run `p2pmods up` with the default settings until the scenario ends."""
     module = "simulations.lab.recording_node" if is_recorded else "p2pmods"
     node = machine.start("-m", module, "up", environ={TAP_VARIABLE: str(frames(machine))})
@@ -155,7 +155,7 @@ def _start_in_foreground(office: Office, machine: Workstation, *, is_recorded: b
 
 def _start_older(office: Office, machine: Workstation, *swarm_arguments: str) -> str:
     """Set up a machine with the commands that preceded `init`, and return the output of `swarm`."""
-    _start_in_foreground(office, machine)
+    start_in_foreground(office, machine)
     output = machine.p2pmods("swarm", *swarm_arguments)
     machine.p2pmods("setup", "--strict")
     machine.p2pmods("build-cache", "on", "--trimpath")

@@ -40,6 +40,7 @@ class Workstation(Machine):
         (directory / "tmp").mkdir()
         (directory / ".config/go").mkdir(parents=True)
         (directory / ".config/go/env").write_text(_GO_ENV_FILE)
+        (directory / ".gitconfig").write_text(f"[user]\nname = {self.name}\nemail = {self.name}@example.com\n")
 
     @property
     def data(self) -> Path:
@@ -80,6 +81,13 @@ class Workstation(Machine):
         done = self._run(self.go(*arguments), self.directory)
         if done.returncode:
             raise BenchFailed(f"{self.name}: go {' '.join(arguments)}: {done.stdout.strip()[-600:]}")
+
+    def shell(self, line: str, directory: Path, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run a command line in `directory`. If `check` is true, raises BenchFailed if it fails."""
+        done = self._run(self.host.command("sh", "-c", f"{line}; exit"), directory)
+        if check and done.returncode:
+            raise BenchFailed(f"{self.name}: {line}: {done.stdout.strip()[-600:]}")
+        return done
 
     def build(self, program: Path) -> subprocess.CompletedProcess[str]:
         """Run `go build -v` in this machine's copy of `program`."""

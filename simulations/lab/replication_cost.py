@@ -1,0 +1,168 @@
+"""What it costs a team to keep its projects: on the uplink, on an idle machine, and for a build."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+import time
+from contextlib import ExitStack, contextmanager
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+from simulations.bench.git_project import clone, commit_release, git
+from simulations.bench.upgrades import FETCH_DELAY
+from simulations.bench.workspace import python
+from simulations.lab.flash_crowd import LOCAL_URL, common_flags
+from simulations.lab.idle import CPU_TARGET, SETTLE_DELAY, WORK_TIMEOUT, process_counters
+from simulations.lab.machines import SECRET, control, download_all, running_upstream, wait_until
+from simulations.lab.office import Check
+from simulations.lab.upgrade import MAX_RATIO, install_old_release, new_release
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from simulations.bench.children import Child
+    from simulations.bench.upgrade_mirrors import Upgrade
+    from simulations.lab.machines import Machine, Project
+    from simulations.lab.netns import Lab
+
+PROJECT_COUNTS: Final = (20, 200)
+MEMORY_TARGET: Final = 15e6  # Bytes more than without replication, for the first of PROJECT_COUNTS.
+BUILD_TARGET: Final = 1.1
+IDLE_DURATION: Final = 120.0  # Seconds.
+_DROPPED_SHARE: Final = 0.1  # Each project lacks a different share of the modules, so that no two sets are equal.
+
+
+def fetch_together(
+    lab: Lab, single: Machine, machines: Sequence[Machine], upgrade: Upgrade, environ: Mapping[str, str]
+) -> list[Check]:
+    """Compare the upstream's bytes when `machines` fetch and merge an upgrade with those for `single` alone."""
+    project = new_release(upgrade)
+    with running_upstream(lab, project.modules, environ) as upstream:
+        install_old_release(upgrade, [single, *machines])
+        totals = [sum(item["bytes"] for item in upstream.tally().values())]
+        for group in ([single], machines):
+            _fetch_and_merge(group, upgrade)
+            totals.append(sum(item["bytes"] for item in upstream.tally().values()))
+    alone, together = totals[1] - totals[0], totals[2] - totals[1]
+    result = f"{together / alone:.3f} ({together / 1e6:.1f} MB / {alone / 1e6:.1f} MB)"
+    name = f"upstream bytes for {len(machines)} teammates / for one"
+    return [Check.of(name, result, f"at most {MAX_RATIO}", passed=together <= MAX_RATIO * alone)]
+
+
+def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade) -> None:
+    project, origin = new_release(upgrade), machines[0].directory / "origin"
+    commit_release(origin, upgrade.old.directory)
+    clones = [clone(origin, machine.directory / "clone") for machine in machines]
+    with _team(machines, project):
+        for machine, directory in zip(machines, clones, strict=True):
+            _run(machine, directory, python("-m", "p2pmods", "projects", "add", "--data", str(machine.data)))
+        _wait_replicated(machines, len(machines))
+        commit_release(origin, project.source)
+        for directory in clones:
+            git(directory, "fetch")
+        time.sleep(FETCH_DELAY)
+        for machine, directory in zip(machines, clones, strict=True):
+            git(directory, "merge", "--ff-only")
+            _run(machine, directory, ["go", "mod", "download"])
+
+
+def measure_idle(machines: Sequence[Machine], project: Project) -> list[Check]:
+    """Measure two idle teammates without replication, and then with more and more projects, half on each."""
+    with _team(machines, project, "off") as nodes:
+        download_all(list(machines), project, [LOCAL_URL] * len(machines))
+        base_cpu, base_memory = _idle_cost(nodes)
+    checks, added = [Check.of("no replication", _cost_text(base_cpu, base_memory), "", passed=True)], 0
+    with _team(machines, project) as nodes:
+        for total in PROJECT_COUNTS:
+            for number in range(added, total):
+                machine = machines[number % len(machines)]
+                directory = _variant(project, machine.directory / f"project{number}", number)
+                _run(machine, directory, python("-m", "p2pmods", "projects", "add", "--data", str(machine.data)))
+            _wait_replicated(machines, len(machines))
+            (cpu, memory), added, scale = _idle_cost(nodes), total, total / PROJECT_COUNTS[0]
+            target = f"{CPU_TARGET * scale:g} s, {MEMORY_TARGET * scale / 1e6:g} MB more"
+            passed = cpu <= CPU_TARGET * scale and memory - base_memory <= MEMORY_TARGET * scale
+            checks.append(Check.of(f"{total} projects", _cost_text(cpu, memory), target, passed=passed))
+    return checks
+
+
+def _cost_text(cpu: float, memory: int) -> str:
+    return f"{cpu:.3f} s of CPU a minute, {memory / 1e6:.1f} MB"
+
+
+def _idle_cost(nodes: Sequence[Child]) -> tuple[float, int]:
+    """Return the CPU seconds per minute and the resident bytes of the node that uses the most of each."""
+    time.sleep(SETTLE_DELAY)
+    before = [process_counters(node.pid)[0] for node in nodes]
+    time.sleep(IDLE_DURATION)
+    cpu = max(process_counters(node.pid)[0] - start for node, start in zip(nodes, before, strict=True))
+    return cpu * 60 / IDLE_DURATION, max(usage.resident for node in nodes if (usage := node.usage()))
+
+
+def _variant(project: Project, directory: Path, seed: int) -> Path:
+    """Create a Git repository with most of the dependencies of `project`."""
+    sums = (project.source / "go.sum").read_text().splitlines(keepends=True)
+    paths = sorted({line.split()[0] for line in sums})
+    dropped = set(random.Random(seed).sample(paths, int(len(paths) * _DROPPED_SHARE)))
+    (files := directory / "release").mkdir(parents=True)
+    for name in ("go.mod", "go.sum"):
+        lines = (project.source / name).read_text().splitlines(keepends=True)
+        (files / name).write_text("".join(line for line in lines if dropped.isdisjoint(line.split()[:1])))
+    commit_release(directory / "work", files)
+    return directory / "work"
+
+
+def build_during_copying(author: Machine, builder: Machine, project: Project, rounds: int) -> list[Check]:
+    """Time a build on a new teammate once it has begun to copy `project`, and with `replicate = off`."""
+    seconds: dict[str, list[float]] = {"team": [], "off": []}
+    with _team([author], project):
+        download_all([author], project, [LOCAL_URL])
+        _wait_replicated([author], 1)
+        for number in range(rounds):
+            for mode in sorted(seconds, reverse=number % 2 == 1):
+                shutil.rmtree(builder.data, ignore_errors=True)
+                with _team([builder], project, mode):
+                    wait_until(lambda: control(builder, "status")["peers"], WORK_TIMEOUT)
+                    if mode == "team":
+                        wait_until(lambda: control(builder, "status")["held"]["files"], WORK_TIMEOUT)
+                    start = time.monotonic()
+                    _run(builder, builder.directory, ["go", "build", "-a", "encoding/json"])
+                    seconds[mode].append(time.monotonic() - start)
+    during, alone = median(seconds["team"]), median(seconds["off"])
+    result, passed = f"{during / alone:.2f} ({during:.1f} s / {alone:.1f} s)", during <= BUILD_TARGET * alone
+    return [Check.of("a build during copying / without it", result, f"at most {BUILD_TARGET}", passed=passed)]
+
+
+@contextmanager
+def _team(machines: Sequence[Machine], project: Project, mode: str = "team") -> Iterator[list[Child]]:
+    flags = [*common_flags(project), "--swarm", f"lab:{SECRET}"]
+    with ExitStack() as stack:
+        yield [
+            stack.enter_context(
+                machine.node(*flags, environ={"P2PMODS_LOG": "info", "P2PMODS_REPLICATE": mode, **_own(machine)})
+            )
+            for machine in machines
+        ]
+
+
+def _own(machine: Machine) -> dict[str, str]:
+    """Return the setting for a temporary directory of the machine's own, where its node looks for builds."""
+    (temporary := machine.directory / "tmp").mkdir(exist_ok=True)
+    return {"TMPDIR": str(temporary)}
+
+
+def _run(machine: Machine, directory: Path, command: Sequence[str]) -> None:
+    environ = {**machine.settings(), **_own(machine), "GOPROXY": LOCAL_URL}
+    subprocess.run(machine.host.command(*command), cwd=directory, env=environ, check=True, capture_output=True)
+
+
+def _wait_replicated(machines: Sequence[Machine], copies: int) -> None:
+    def is_replicated(machine: Machine) -> bool:
+        summary = control(machine, "status")["projects"]
+        is_complete = summary["count"] == summary["ready"] == summary["announced"] and not summary["partial"]
+        return bool(is_complete and summary["min_copies"] == copies)
+
+    wait_until(lambda: all(map(is_replicated, machines)), WORK_TIMEOUT, interval=5)
