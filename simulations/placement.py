@@ -137,8 +137,9 @@ def main() -> None:
     parser.add_argument("--laptops", type=int, default=12, metavar="N", help="simulate N laptops (default: 12)")
     parser.add_argument("--room", type=float, default=math.inf, help="give each room for this share of the projects")
     parser.add_argument("--seeds", type=int, default=10, metavar="N", help="average over N months (default: 10)")
+    parser.add_argument("--modules", type=int, default=200, metavar="N", help="give each project N (default: 200)")
     options = parser.parse_args()
-    office = Office(options.laptops, options.room)
+    office = Office(options.laptops, options.room, modules=options.modules)
     for way in ("none", "everywhere", "real") if options.room == math.inf else ("none", "real"):
         results = [simulate(office, way, seed) for seed in range(options.seeds)]
         first, daily = mean(item.first_bytes for item in results), mean(item.daily_bytes for item in results)

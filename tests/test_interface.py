@@ -155,6 +155,7 @@ async def record_alarms(recorder):
     for module in (NEWER, COLOR):
         await run("why", str(module), "--json")
     await run("status", "--json")
+    await run("projects", "--json")
     for alarm in json.loads((await run("alarms", "--json")).out)["alarms"]:
         recorder.lines.add(f"value alarm id = {alarm['id'].partition(':')[0]}:")
         await run("alarms show", alarm["short"], "--json")

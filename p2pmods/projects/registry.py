@@ -160,7 +160,7 @@ class Projects:
                 )
 
     def add(self, directory: str, settings: BuildSettings, needs: Needs, *, is_local: bool) -> None:
-        """Add a project at the user's request. Raises UserError."""
+        """Add a project at the user's request. A local one stays local until it is removed. Raises UserError."""
         if _is_in_module_cache(directory):
             raise UserError(f"cannot add {directory}: it is in Go's module cache")
         real = _real_path(directory)
@@ -170,9 +170,8 @@ class Projects:
             if not known.is_added and sum(project.is_added for project in self.all()) >= self._limits.max_projects:
                 raise UserError(f"cannot add more than {self._limits.max_projects} projects\nhint: remove one first")
             self._removed = [name for name in self._removed if name != real]
-            self._touch(
-                replace(known, real_path=real, is_added=True, is_local=is_local), settings, needs, must_save=True
-            )
+            added = replace(known, real_path=real, is_added=True, is_local=is_local or known.is_local)
+            self._touch(added, settings, needs, must_save=True)
 
     def remove(self, directory: str) -> bool:
         """Forget a project, and do not learn of it again. Return whether it was known. Raises UserError."""

@@ -71,8 +71,10 @@ def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade) -> None:
 
 def measure_idle(machines: Sequence[Machine], project: Project) -> list[Check]:
     """Measure two idle teammates without replication, and then with more and more projects, half on each."""
-    with _team(machines, project, "off") as nodes:
+    with _team(machines, project, "off"):
         download_all(list(machines), project, [LOCAL_URL] * len(machines))
+        wait_until(lambda: all(control(m, "status")["held"]["unproven"] == 0 for m in machines), WORK_TIMEOUT, 5)
+    with _team(machines, project, "off") as nodes:  # New processes have not kept memory from the download.
         base_cpu, base_memory = _idle_cost(nodes)
     checks, added = [Check.of("no replication", _cost_text(base_cpu, base_memory), "", passed=True)], 0
     with _team(machines, project) as nodes:

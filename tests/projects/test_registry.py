@@ -75,6 +75,7 @@ def test_choices_apply_under_every_name_of_a_directory(machine):
     (machine.home / "link").symlink_to("shop")
     machine.projects.add(machine.path("shop"), PLAIN, NEEDS, is_local=True)
     machine.projects.use(machine.path("link"), PLAIN, NEEDS)
+    machine.projects.add(machine.path("shop"), PLAIN, NEEDS, is_local=False)
     assert [project.is_local for project in machine.projects.all()] == [True]
     assert machine.projects.remove(machine.path("link"))
     machine.projects.use(machine.path("shop"), PLAIN, NEEDS)

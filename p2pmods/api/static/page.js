@@ -402,9 +402,9 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
 }
 
 function copiesText({ copies, local }) {
-  if (!copies) return local ? " · local only" : "";
+  if (!copies) return local && "local only";
   const total = copies.total === 1 ? "only on this machine" : `${copies.total} copies, ${copies.online} online`;
-  return ` · ${total}${copies.partial ? ", partly replicated" : ""}`;
+  return `${total}${copies.partial ? ", partly replicated" : ""}`;
 }
 
 function drawProjects(report) {
@@ -422,13 +422,14 @@ function drawProjects(report) {
     return projects.map(({ directory, modules, missing, more, ...project }) => {
       if (more) return el("li", el("span.soft.wide", `${count(more, "more project")}: `, command(hint("projects"))));
       const path = missing ? shellQuote(directory) : null;
+      const copies = copiesText(project);
       return el(
         "li",
         el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
         el(
           "span.now",
           missing ? `may not build offline: ${count(missing, "file")} missing` : `ready, ${count(modules, "module")}`,
-          copiesText(project),
+          copies && el("span.line", copies),
         ),
         el("small.wide", directory),
         path ? el("span.wide", command(hint(`get ${path}`))) : null,

@@ -107,7 +107,8 @@ def _hint_to_agree(report: StatusReport, data: Path) -> list[str]:
     except OSError:
         return []
     command = suggest(f"init {printable(replication['unasked'][0])}")
-    return ["", *hint_lines(f"to keep your projects buildable while your machine is offline, run `{command}` again")]
+    advice = f"run `{command}` again to let you and your teammates keep copies of each other's dependencies"
+    return ["", *hint_lines(advice)]
 
 
 def status_report_for(data: Path) -> StatusReport:

@@ -54,7 +54,8 @@ def source_name(kind: str) -> str:
 def source_text(source: SourceReport) -> str:
     """Describe where and when one file was obtained: `peer ID, 2026-11-25 16:02:07`."""
     kind = _SINGLE_SOURCE_NAMES.get(source["kind"]) or source_name(source["kind"])
-    return f"{kind} {printable(source['id'], 500)}".rstrip() + f", {date(source['at'])}"
+    name = "" if source["id"] == kind else printable(source["id"], 500)
+    return f"{kind} {name}".rstrip() + f", {date(source['at'])}"
 
 
 def short_node_id(node_id: str) -> str:
