@@ -79,7 +79,7 @@ class MessageFuzzer:
         """Return an example value with some parts changed at random, and with every address replaced."""
         choose, is_changed = self._random.choice, self._random.random() < mutation_rate
         if isinstance(value, list):
-            if len(value) == 2 and isinstance(value[0], str) and isinstance(value[1], int):
+            if list(map(type, value)) == [str, int] and len(value[0]) != NODE_ID_SIZE:
                 endpoint = choose(self.endpoints)
                 return [endpoint.host, endpoint.port]
             mutated = [self._mutate(item, mutation_rate) for item in value]

@@ -330,9 +330,9 @@ def projects(ctx: click.Context, data: Path | None, as_json: bool) -> None:
 @click.option("--local", "is_local", is_flag=True, help="Do not tell teammates which modules the project needs.")
 @data_option
 def projects_add(directory: Path, is_local: bool, data: Path | None) -> None:
-    """Keep a project buildable, even if you do not build it.
+    """Add a project, so that it is kept even if you do not build it.
 
-    Adds the project in DIR (default: the current directory). It stays on the list until you remove it.
+    DIR defaults to the current directory. The project stays on the list until you remove it.
 
     Examples:
       p2pmods projects add

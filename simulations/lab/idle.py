@@ -95,7 +95,7 @@ def measure_idle(
         for download in download_all(users, project, [LOCAL_URL] * len(users)):
             if download.failure:
                 raise BenchFailed(download.failure)
-        wait_until(lambda: _have_no_work(nodes), WORK_TIMEOUT)
+        wait_until(lambda: have_no_work(nodes), WORK_TIMEOUT)
         time.sleep(SETTLE_DELAY)
         before = [interface_counters(machine) for machine in machines]
         files = [_change_times(machine.directory) for machine in machines]
@@ -141,7 +141,7 @@ def _start_node(machine: Machine, project: Project, role: str, swarm: str) -> Ch
     return machine.start_node(*flags, environ=environ, module="simulations.lab.public_sumdb_node")
 
 
-def _have_no_work(nodes: Sequence[Child]) -> bool:
+def have_no_work(nodes: Sequence[Child]) -> bool:
     """Return whether each node uses less than half a second of CPU time in the next 30 seconds."""
     before = [process_counters(node.pid)[0] for node in nodes]
     time.sleep(30)

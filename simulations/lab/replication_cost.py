@@ -14,7 +14,7 @@ from simulations.bench.git_project import clone, commit_release, git
 from simulations.bench.upgrades import FETCH_DELAY
 from simulations.bench.workspace import python
 from simulations.lab.flash_crowd import LOCAL_URL, common_flags
-from simulations.lab.idle import CPU_TARGET, SETTLE_DELAY, WORK_TIMEOUT, process_counters
+from simulations.lab.idle import CPU_TARGET, SETTLE_DELAY, WORK_TIMEOUT, have_no_work, process_counters
 from simulations.lab.machines import SECRET, control, download_all, running_upstream, wait_until
 from simulations.lab.office import Check
 from simulations.lab.upgrade import MAX_RATIO, install_old_release, new_release
@@ -97,6 +97,7 @@ def _cost_text(cpu: float, memory: int) -> str:
 
 def _idle_cost(nodes: Sequence[Child]) -> tuple[float, int]:
     """Return the CPU seconds per minute and the resident bytes of the node that uses the most of each."""
+    wait_until(lambda: have_no_work(nodes), WORK_TIMEOUT)
     time.sleep(SETTLE_DELAY)
     before = [process_counters(node.pid)[0] for node in nodes]
     time.sleep(IDLE_DURATION)

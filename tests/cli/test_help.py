@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 VERBS = {
     *("Check", "Clear", "Configure", "Copy", "Create", "Diagnose", "Disable", "Enable", "Import", "Install", "Join"),
     *("Leave", "List", "Open", "Pause", "Prefetch", "Print", "Publish", "Remove", "Resume", "Revoke", "Run", "Serve"),
-    *("Restart", "Set", "Share", "Show", "Start", "Stop"),
+    *("Add", "Restart", "Set", "Share", "Show", "Start", "Stop"),
 }
 
 

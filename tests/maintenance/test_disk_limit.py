@@ -328,6 +328,7 @@ def test_verify_reads_a_bounded_part_at_a_time(limited: LimitedStore) -> None:
     commands = store_commands.StoreCommands(
         limited.store,
         LocalFiles(limited.store, None),
+        projects=None,
         privacy=None,
         has_sumdb=False,
         in_module_cache=lambda: None,

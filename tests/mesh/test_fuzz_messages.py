@@ -95,9 +95,9 @@ async def send(eve: Eve, node: Client, source: MessageFuzzer, count: int) -> Non
 async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path) -> None:
     world.publish()
     async with open_cluster(world) as room:
-        ann = await room.start("ann")
+        ann = await room.start("ann", replicate="team")
         await download(ann)
-        bob = await room.start("bob", ann)
+        bob = await room.start("bob", ann, replicate="team")
         await wait_met(ann, bob)
         async with open_eve(tmp_path / "eve", ann) as eve:
             source = fuzzer(world, eve, ann, bob)

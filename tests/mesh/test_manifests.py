@@ -132,9 +132,9 @@ async def test_untrusted_signer_cannot_shut_out_a_trusted_one(
     if is_slower:
         signed_manifest = ann.node.swarms.meshes()[1].context.peer_files.signed_manifest
 
-        async def late(module: ModuleVersion) -> ManifestReply | None:
+        async def late(module: ModuleVersion, *, or_copy: bool) -> ManifestReply | None:
             await trio.sleep(2 * EXTRA_MANIFESTS_TIMEOUT)
-            return await signed_manifest(module)
+            return await signed_manifest(module, or_copy=or_copy)
 
         monkeypatch.setattr(ann.node.swarms.meshes()[1].context.peer_files, "signed_manifest", late)
     named = {"offline": True, "signers": [ann.node_id]}

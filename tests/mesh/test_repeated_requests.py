@@ -250,7 +250,7 @@ async def test_fabricated_versions_in_a_list_raise_no_alarm(
     for seed, client in enumerate((eve, dan), 1):
         [mesh] = client.node.swarms.meshes()[1:]
 
-        async def signed_manifest(module: ModuleVersion, seed: int = seed) -> ManifestReply:
+        async def signed_manifest(module: ModuleVersion, seed: int = seed, **_options: bool) -> ManifestReply:
             return ManifestReply(signed(module, seed), b"{}")
 
         monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: fabricated)

@@ -475,10 +475,10 @@ WAITING = "import sys; print('waiting', flush=True); sys.stdin.read(); import ti
 @pytest.mark.posix("signals")
 async def test_run_forwards_signals_and_returns_the_exit_status(world: World) -> None:
     code = (
-        "import signal, sys, threading\n"
+        "import signal, sys, time\n"
         "signal.signal(signal.SIGTERM, lambda *_: sys.exit(41))\n"
         "print('waiting', flush=True)\n"
-        "threading.Event().wait(60)\n"
+        "for _ in range(600): time.sleep(0.1)\n"  # One long wait would miss a signal that arrives just before it.
     )
     with world.started("run", sys.executable, "-c", code) as process:
         await trio.to_thread.run_sync(read_until, process, "waiting")

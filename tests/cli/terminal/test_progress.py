@@ -95,7 +95,8 @@ async def test_run_shows_what_its_command_waits_for(world: World) -> None:
 
 async def test_interrupted_command_is_not_reported_as_failed(world: World) -> None:
     """The command catches the signal and exits with 1, as `go` does."""
-    code = "import signal, sys; signal.signal(15, lambda *_: sys.exit(1)); print('ready'); signal.pause()"
+    code = "import signal, sys, time; signal.signal(15, lambda *_: sys.exit(1)); print('ready')\n"
+    code += "while True: time.sleep(0.1)"  # One long wait would miss a signal that arrives just before it.
     terminal = Terminal(world, "run", "--", sys.executable, "-c", code)
     await trio.to_thread.run_sync(terminal.read_until, "ready")
     assert await trio.to_thread.run_sync(terminal.interrupt) == 1
