@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.problems import Problem
     from p2pmods.projects.inventory import Inventory
     from p2pmods.projects.limits import ProjectLimits
-    from p2pmods.projects.registry import Projects
+    from p2pmods.projects.registry import KnownProject, Projects
     from p2pmods.replication.gate import CopyGate
 
 
@@ -121,19 +121,22 @@ class Keeper:
         return self._projects.version, self._inventory.version, self._privacy.state
 
     def _find_missing(self) -> dict[FileKey, Need]:
-        """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks."""
-        missing: dict[Need, None] = {}
+        """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
+
+        Zips that go.sum lists only for the tests of dependencies come last, because no build waits for them.
+        """
+        missing: dict[Need, bool] = {}  # whether each can wait
         for project in self._projects.all():
             needs = [*project.needs(self._projects.platforms), *_infos(project.listed), *_infos(project.fetched)]
-            kept = self._inventory.find(needs)
+            kept, unused = self._inventory.find(needs), _unused_paths(project)
             for need in sorted(
                 set(needs).difference(kept, missing), key=lambda need: (need.name.endswith(".zip"), need)
             ):
                 is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
                 is_allowed = not is_hidden(need.path, project.settings.private, self._privacy)
                 if is_wanted and is_allowed and not self._inventory.is_refused(need.name):
-                    missing[need] = None
-        return {need.key: need for need in missing}
+                    missing[need] = need.name.endswith(".zip") and need.path in unused
+        return {need.key: need for need in sorted(missing, key=missing.__getitem__)}
 
     async def _fetch_in_turn(self, needs: dict[FileKey, Need], version: int, key: FileKey) -> None:
         """Fetch one file, unless the projects have changed since `version`, and others may be more urgent."""
@@ -163,6 +166,13 @@ class Keeper:
             if mesh is not None and await private.copy(mesh, key, h1):
                 return
         await self._fetcher.get(key, h1=h1 or None)
+
+
+def _unused_paths(project: KnownProject) -> set[str]:
+    """Return the paths that have a zip in the project's go.sum, but that its builds do not read."""
+    return {need.path for need in set(project.listed).difference(project.build) if need.name.endswith(".zip")} - {
+        need.path for need in project.build
+    }
 
 
 def _infos(needs: Iterable[Need]) -> Iterator[Need]:

@@ -115,6 +115,11 @@ def fetched_rows(workspace: Workspace, upgrade: Upgrade) -> list[Row]:
     """Measure merging a fetched commit with the new release and running `go mod download`, on a slow link."""
     samples: dict[str, list[Sample]] = {FETCHED: [], FILE_PROXY: [], GO_ALONE: []}
     with _machine_with_old_release(workspace, upgrade) as machine:
+        modules, old = upgrade.mirror.modules, str(upgrade.old.directory)
+        with far_upstream(workspace, modules, _PREPARATION) as remote, machine.node(remote, DELTAS) as node:
+            node.command("get", old)  # The node has kept everything in the old go.sum for a while.
+            node.command("projects", "remove", old)
+            node.require_proven(remote.plan.proof_deadline)
         for number in range(workspace.plan.upgrade_rounds):
             for mode in sorted(samples, reverse=number % 2 == 1):
                 samples[mode].append(machine.measure_merge(mode))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 
 import pytest
 import trio
@@ -15,7 +16,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.testing import upstream_faults
 from tests.mesh.transfer.test_by_hash import fill_module_cache
 from tests.polling import wait_until
-from tests.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.world import WIDGET, noise
 
 GADGET = ModuleVersion("example.org/acme/gadget", "v1.0.0")
@@ -41,6 +42,18 @@ async def test_new_needs_arrive_with_their_records_before_any_request(world, clu
     summary = (await node.status())["projects"]
     assert (summary["count"], summary["ready"], summary["replication"]["mode"]) == (1, 1, "own")
     assert world.asked(".zip") == 2
+
+
+async def test_zips_that_no_build_reads_come_last(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK, max_own_in_flight=1))
+    world.publish(), world.publish(GADGET)
+    node, files = await cluster.start("ann", replicate="own"), project_files(world, WIDGET)
+    files["go.sum"] = project_files(world, GADGET, WIDGET)["go.sum"]
+    shop = write_files(world.directory / "shop", files)
+    described = {"project": str(shop), "go_sum": files["go.sum"], "selected": [str(WIDGET)]}
+    await node.control("POST", "projects", {"action": "add", **described})
+    await wait_kept(node, GADGET)
+    assert [path.split("/")[3] for path in world.upstream.requests if path.endswith(".zip")] == ["widget", "gadget"]
 
 
 async def test_files_in_the_module_cache_are_linked_and_survive_its_removal(world, cluster):
