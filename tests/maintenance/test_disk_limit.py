@@ -538,3 +538,10 @@ async def test_needed_zips_leave_in_the_order_of_demand_and_last_copies_last(lim
     limited.limit = int(1.5 * size)
     await limited.disk_limiter.check()
     assert [*remaining, limited.zips] == [[0, 1, 2, 4], [0, 1, 4], [0, 4], [4]]
+
+
+async def test_hard_link_is_not_evicted(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Store, "find_linked_zips", lambda _store: {zip_of(MODULES[0])})
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 3, 4]

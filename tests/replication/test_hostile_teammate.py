@@ -101,6 +101,16 @@ async def test_last_good_catalog_stays(cluster, eve, monkeypatch, fault):
     assert announced(bob) == {f"{WIDGET}.mod", f"{WIDGET}.zip"}
 
 
+async def test_set_with_another_hash_is_rejected_for_that_reason(cluster, eve, monkeypatch):
+    monkeypatch.setattr(exchange, "_parse_lines", lambda _body, _count: {})
+    reasons = []
+    monkeypatch.setattr(exchange.FailureLog, "failed", lambda _log, reason, **_fields: reasons.append(reason))
+    await announce(eve)
+    bob = await start(cluster, "bob", eve)
+    await wait_until(lambda: any("does not have the hash that its member signed" in reason for reason in reasons))
+    assert announced(bob) == set()
+
+
 async def test_request_for_files_beyond_a_set_is_refused(cluster, eve):
     await announce(eve)
     bob = await start(cluster, "bob", eve)
