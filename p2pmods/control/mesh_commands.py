@@ -86,7 +86,7 @@ class MeshCommands:
     def count_team_or_lan_peers(self) -> int:
         """Return the number of team or LAN peers that are online."""
         meshes = self._meshes()
-        nodes = {node for mesh in meshes for node in (*mesh.lookups.other_directors, *mesh.links.linked())}
+        nodes = {node for mesh in meshes for node in mesh.lookups.online}
         return len(self.team_or_lan_peers(nodes))
 
     def _seed(self) -> SeedReport | None:

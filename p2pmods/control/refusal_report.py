@@ -30,8 +30,7 @@ def refusals_report(
             project.directory
             for project in projects
             if any(
-                need.name.endswith(".zip") and store.policy.covers(need.path) and store.refusal(need.key)
-                for need in project.build
+                need.is_zip and store.policy.covers(need.path) and store.refusal(need.key) for need in project.build
             )
         ],
     }

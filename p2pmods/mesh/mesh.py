@@ -275,7 +275,7 @@ class Mesh:
         """
         if not self.policy.is_public:
             received = self.receiver.by_peer.for_peer(node) + self.lookups.metadata_by_peer.for_peer(node)
-            return received.bytes > 0 or node in self.lookups.other_directors or node in self.links.linked()
+            return received.bytes > 0 or node in self.lookups.online
         is_named = bool(self.context.names.display_names([node]))  # Remote peers do not send their names.
         may_see_name = self._may_see_name(self.links.local_host(node), self.links.host(node) or "")
         return is_named or may_see_name or self.local_addresses.is_loopback_only

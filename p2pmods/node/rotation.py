@@ -232,7 +232,7 @@ class Rotation:
         async with self._teams.lock:
             old, mesh = self._running_team(name)
         # A member that is about to be revoked has no say in who else is a member.
-        asked = [node for node in _online(mesh) if not node.startswith(tuple(prefixes))]
+        asked = [node for node in mesh.lookups.online if not node.startswith(tuple(prefixes))]
         rosters = await collect_rosters(mesh, asked)
         async with self._teams.lock:
             if self._running_team(name) != (old, mesh):
@@ -312,7 +312,7 @@ class Rotation:
         if old is None or current is None or old.secret not in (mesh.swarm.secret, secrets[-1]):
             raise UserError("it has left the team or already has a different secret")
         if isinstance(message, NewSecret):  # An older release promises its user that offline members are excluded.
-            allowed, entries = _online(mesh) - {message.revoked}, []
+            allowed, entries = mesh.lookups.online - {message.revoked}, []
         else:
             allowed = frozenset(entry.node_id for entry in message.members) | {sender}
             allows_catch_up = isinstance(message, CatchUp) or message.allows_catch_up
@@ -381,7 +381,7 @@ class Rotation:
             team.is_switching = False
             if self._has_secret(new):
                 for mesh in earlier:
-                    mesh.links.keep_only(_online(mesh) & allowed, ROTATED_REASON)
+                    mesh.links.keep_only(mesh.lookups.online & allowed, ROTATED_REASON)
                 team.roster.rotate(secrets, {entry.node_id for entry in entries}, now=time.time())
                 team.roster.merge(entries, now=time.time())
                 self._update(team)
@@ -408,10 +408,6 @@ def _setting(swarm: Swarm) -> SwarmSetting:
     return SwarmSetting(swarm.name, swarm.secret)
 
 
-def _online(mesh: Mesh) -> frozenset[str]:
-    return mesh.links.linked() | mesh.lookups.other_directors
-
-
 def _record(roster: Roster, mesh: Mesh, node: str, host: str | None) -> None:
     """Record that `node` is in `mesh`, with a link from the IP address `host` unless that is None."""
     confirmed = [endpoint for endpoint in mesh.records.addresses(node) if endpoint.host == host]
@@ -419,7 +415,7 @@ def _record(roster: Roster, mesh: Mesh, node: str, host: str | None) -> None:
 
 
 def _refresh(roster: Roster, mesh: Mesh) -> None:
-    for node in _online(mesh):
+    for node in mesh.lookups.online:
         _record(roster, mesh, node, mesh.links.host(node))
 
 

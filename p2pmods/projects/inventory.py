@@ -81,7 +81,8 @@ class Inventory:
 
     def is_refused(self, name: str) -> bool:
         """Return whether a rule or a mark forbids the use of the file."""
-        return self._store.policy.covers(name.rpartition("@")[0]) and self._store.refusal(Need(name).key) is not None
+        need = Need(name)
+        return self._store.policy.covers(need.path) and self._store.refusal(need.key) is not None
 
     def _find_by_hash(self, need: Need) -> KeptFile | None:
         if not need.h1 or self.is_refused(need.name):

@@ -25,7 +25,15 @@ from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.projects.required_files import listed_files
-from p2pmods.protocol.replication.needs import MAX_LINE, MAX_NEEDS, Need, parse_need
+from p2pmods.protocol.replication.needs import (
+    MAX_LINE,
+    MAX_NEEDS,
+    Need,
+    decode_numbers,
+    encode_needs,
+    encode_numbers,
+    parse_need,
+)
 from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
@@ -236,7 +244,7 @@ class Projects:
         self.version += 1
         self._save(must_save=must_save)
         if old is None or old.build != new.build:
-            self.on_changed(need.key.module for need in new.build if need.name.endswith(".zip"))
+            self.on_changed(need.key.module for need in new.build if need.is_zip)
 
     def _save(self, *, must_save: bool = False) -> None:
         self._saved_at = self._clock()
@@ -264,7 +272,6 @@ def _is_in_module_cache(directory: str) -> bool:
 
 
 def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, Any]:
-    """Encode the list. Projects have most of their needs in common, so they refer to them by number."""
     numbers: dict[Need, int] = {}
     encoded = [
         {
@@ -281,16 +288,6 @@ def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, 
         for project in projects
     ]
     return {"projects": encoded, "needs": encode_needs(numbers), "removed": removed}
-
-
-def encode_numbers(needs: Iterable[Need], numbers: dict[Need, int]) -> str:
-    """Return the numbers of `needs` as text, and add the new ones to `numbers`."""
-    return " ".join(str(numbers.setdefault(need, len(numbers))) for need in needs)
-
-
-def encode_needs(numbers: dict[Need, int]) -> list[str]:
-    """Return the table for the results of `encode_numbers`. `parse_need` decodes each line."""
-    return [need.line.decode().removesuffix("\n") for need in numbers]
 
 
 def _read(file: Path) -> tuple[list[KnownProject], list[str]]:
@@ -311,7 +308,7 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
 
     def parse_project(item: Any) -> KnownProject:
         private = (replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in item["private"])
-        listed, build, fetched = (tuple(needs[int(number)] for number in item[name].split()) for name in _NEED_LISTS)
+        listed, build, fetched = (decode_numbers(item[name], needs) for name in _NEED_LISTS)
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),

@@ -78,7 +78,7 @@ class ProjectReports:
                 {
                     "directory": project.directory,
                     "at": project.at,
-                    "modules": sum(need.name.endswith(".zip") for need in project.build),
+                    "modules": sum(need.is_zip for need in project.build),
                     "missing": len(missing),
                     "names": missing[:MAX_MISSING_NAMES],
                     "added": project.is_added,

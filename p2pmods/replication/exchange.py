@@ -134,7 +134,7 @@ class Exchange:
         mesh, cursor, now = team.mesh, team.catalogs.cursor, trio.current_time()
         if not team.catalogs.members:
             return
-        online = team.online()
+        online = mesh.lookups.online
         team.neighbors = {node: known for node, known in team.neighbors.items() if node in online}
         # A node that sends notices gets them too, even if it is not among this node's own neighbors.
         chosen = {*neighbors(mesh.links, mesh.lookups.other_directors), *team.neighbors}

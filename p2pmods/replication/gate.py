@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.limits import SeedLimits
 
-_SIZE_CHECK_INTERVAL: Final = 0.5  # seconds; counting the store takes longer than copying a small file
+_SIZE_CHECK_INTERVAL: Final = 0.5  # seconds; computing the store's size takes longer than copying a `.mod` file
 
 
 class CopyGate:

@@ -128,14 +128,13 @@ class Keeper:
         missing: dict[Need, bool] = {}  # whether each can wait
         for project in self._projects.all():
             needs = [*project.needs(self._projects.platforms), *_infos(project.listed), *_infos(project.fetched)]
-            kept, unused = self._inventory.find(needs), _unused_paths(project)
-            for need in sorted(
-                set(needs).difference(kept, missing), key=lambda need: (need.name.endswith(".zip"), need)
-            ):
+            new = set(needs).difference(self._inventory.find(needs), missing)
+            unused = _unused_paths(project) if new else set()
+            for need in sorted(new, key=lambda need: (need.is_zip, need)):
                 is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
                 is_allowed = not is_hidden(need.path, project.settings.private, self._privacy)
                 if is_wanted and is_allowed and not self._inventory.is_refused(need.name):
-                    missing[need] = need.name.endswith(".zip") and need.path in unused
+                    missing[need] = need.is_zip and need.path in unused
         return {need.key: need for need in sorted(missing, key=missing.__getitem__)}
 
     async def _fetch_in_turn(self, needs: dict[FileKey, Need], version: int, key: FileKey) -> None:
@@ -170,9 +169,7 @@ class Keeper:
 
 def _unused_paths(project: KnownProject) -> set[str]:
     """Return the paths that have a zip in the project's go.sum, but that its builds do not read."""
-    return {need.path for need in set(project.listed).difference(project.build) if need.name.endswith(".zip")} - {
-        need.path for need in project.build
-    }
+    return {need.path for need in project.listed if need.is_zip} - {need.path for need in project.build}
 
 
 def _infos(needs: Iterable[Need]) -> Iterator[Need]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.protocol.replication.catalogs import ProjectSet, disk_space, keepers, within_quota
@@ -36,7 +36,7 @@ class Role(NamedTuple):
     keeps: bool
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TeamView:
     """A snapshot of one team. `node` is this node's ID, and `tag` the discovery tag of the team's secret."""
 
@@ -48,6 +48,11 @@ class TeamView:
     sets: Mapping[bytes, ProjectSet]
     online: frozenset[str]
     is_team_module: Callable[[str], bool]
+
+    @cached_property
+    def holders(self) -> dict[bytes, set[str]]:
+        """The members that claim to have each set completely, by the set's prefix."""
+        return keepers(self.members, self.tag)
 
 
 class Job(NamedTuple):
@@ -124,9 +129,7 @@ class Planner:
                     partial_ids.add(project.id)
         sets = plan.announced[team.name] = within_quota(sets)
         plan.complete[team.name] = list(sets.values())
-        others = {
-            prefix: rest for prefix, nodes in keepers(team.members, team.tag).items() if (rest := nodes - {team.node})
-        }
+        others = {prefix: rest for prefix, nodes in team.holders.items() if (rest := nodes - {team.node})}
         elsewhere = {need.name for item in team.sets.values() if item.prefix in others for need in item.needs}
         for project, _ in projects:
             if not project.is_local and project.build:
@@ -184,7 +187,7 @@ class Planner:
             plan.complete[team.name] += [
                 item for item in team.sets.values() if item.needs - refused_by_owner <= found
             ]
-            plan.demand |= {need.name: Demand.ANNOUNCED for need in found if need.name.endswith(".zip")}
+            plan.demand |= {need.name: Demand.ANNOUNCED for need in found if need.is_zip}
             for node, catalog in team.members.items():
                 for summary in catalog.announcement.sets if node != team.node else ():
                     item = team.sets[summary.digest]
@@ -197,21 +200,18 @@ class Planner:
         budget = math.inf if limit is None else limit * (TEAM_WATER if self.is_seed else LAPTOP_SHARE)
         counted = [need for need in here if need.name in mine]
         chosen = choose(teams[0].node, candidates, counted, budget - disk_space(mine.values()))
-        holders = {team.name: keepers(team.members, team.tag) for team in teams}
         jobs: dict[bytes, Job] = {}
         for candidate in chosen:
             team, item = candidates[candidate]
             if missing := candidate.needs - here:
-                online = team.online.intersection(holders[team.name].get(item.prefix, ()))
+                online = team.online.intersection(team.holders.get(item.prefix, ()))
                 jobs.setdefault(item.digest, Job(team.name, item.digest, missing, online))
         kept = frozenset[Need]().union(*(candidate.needs for candidate in chosen))
-        plan.demand |= {need.name: Demand.KEPT_FOR_TEAM for need in kept if need.name.endswith(".zip")}
+        plan.demand |= {need.name: Demand.KEPT_FOR_TEAM for need in kept if need.is_zip}
         plan.private = {need for need in kept if need.h1}
         plan.jobs, digests = list(jobs.values()), {candidates[candidate][1].digest for candidate in chosen}
-        plan.kept, plan.skipped = (
-            len(digests) - len(jobs),
-            len({item.digest for _, item in candidates.values()} - digests),
-        )
+        plan.kept = len(digests) - len(jobs)
+        plan.skipped = len({item.digest for _, item in candidates.values()} - digests)
 
     def _may_keep(self, team: TeamView, need: Need) -> bool:
         """Return whether this machine's settings allow a copy of an announced file, whatever its announcer claims."""

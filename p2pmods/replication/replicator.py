@@ -41,9 +41,8 @@ if TYPE_CHECKING:
 PLATFORMS: Final = frozenset(
     f"{goos}-{arch}" for goos in ("linux", "darwin", "windows") for arch in ("amd64", "arm64")
 )
-_REPLAN_INTERVAL: Final = (
-    3600  # seconds; catalogs must be renewed, and a limit that is a share of the disk can change
-)
+# In seconds. Catalogs must be renewed, and a limit that is a share of the disk can change.
+_REPLAN_INTERVAL: Final = 3600
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +105,9 @@ class Replicator:
         return [team for team in self._exchange.teams.values() if team.catalogs.members or any(self._role(team.name))]
 
     def _state(self) -> object:
-        teams = [(team, team.catalogs.members, team.online(), self._role(team.name)) for team in self._teams()]
+        teams = [
+            (team, team.catalogs.members, team.mesh.lookups.online, self._role(team.name)) for team in self._teams()
+        ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
         local = planner.projects.version, planner.inventory.version, planner.privacy.state, self._private_changes
         return teams and (teams, local, hour)
@@ -142,7 +143,7 @@ class Replicator:
             role=self._role(team.name),
             members=catalogs.members,
             sets=catalogs.sets,
-            online=team.online(),
+            online=mesh.lookups.online,
             is_team_module=mesh.policy.is_team_module,
         )
 

@@ -11,10 +11,9 @@ import structlog
 
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.mesh.roster import catalogs_path, read_roster
-from p2pmods.projects.registry import encode_needs, encode_numbers
 from p2pmods.protocol.replication.catalogs import Catalogs, ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE, Catalog, Cursor
-from p2pmods.protocol.replication.needs import Need, parse_need
+from p2pmods.protocol.replication.needs import Need, decode_numbers, encode_needs, encode_numbers, parse_need
 from p2pmods.protocol.wire.codec import decode_as, encode
 from p2pmods.store.datadir.fs import make_directories
 from p2pmods.system.state_files import BrokenFile, read_json
@@ -59,10 +58,6 @@ class Team:
     def name(self) -> str:
         return self.mesh.swarm.name
 
-    def online(self) -> frozenset[str]:
-        """Return the teammates that are known to be online."""
-        return self.mesh.links.linked() | self.mesh.lookups.other_directors
-
 
 def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
     """Return the saved catalogs of a team, or none if the file is missing, damaged or another team's. Blocks."""
@@ -72,7 +67,7 @@ def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
         if saved["tag"] not in (known.discovery_tag for known in secrets_so_far):
             return None
         needs, catalogs = list(map(parse_need, saved["needs"])), _empty(swarm)
-        sets = [ProjectSet.of(needs[int(number)] for number in numbers.split()) for numbers in saved["sets"]]
+        sets = [ProjectSet.of(decode_numbers(numbers, needs)) for numbers in saved["sets"]]
         catalogs.restore([decode_as(Catalog, bytes.fromhex(text)) for text in saved["catalogs"]], sets)
         catalogs.expire(now=time.time())
         return catalogs

@@ -211,7 +211,7 @@ class PeerFetcher:
         kind = FileKind.MOD if key.kind is FileKind.INFO else key.kind
         sightings = filter(None, (mesh.lookups.last_seen.last(FileKey(key.module, kind)) for mesh in asked))
         seen = max(sightings, key=lambda sighting: sighting.at, default=None)
-        known = sorted({node for mesh in asked for node in mesh.lookups.other_directors | mesh.links.linked()})
+        known = sorted({node for mesh in asked for node in mesh.lookups.online})
         names = asked[0].context.names.display_names([*known, *([seen.node] if seen else [])])
         shown = [names.get(node, short_id(node)) for node in known[:MAX_NODES_IN_ERROR]] + [
             f"and {len(known) - MAX_NODES_IN_ERROR} more"

@@ -86,7 +86,7 @@ class PrivateModuleFetcher:
         await self._manifests.accept_copy(key, h1)
 
     async def fetch_copy(self, mesh: Mesh, key: FileKey, local: LocalByHash) -> FetchResult | None:
-        """Return the file that the manifests of copies vouch for, from this machine or a teammate. Raises Refused."""
+        """Return the file whose hash a copy's manifest lists, from this machine or a teammate. Raises Refused."""
         signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
         if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
             return None

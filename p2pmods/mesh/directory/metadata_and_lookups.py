@@ -122,7 +122,12 @@ class LookupClient:
     @property
     def is_alone(self) -> bool:
         """Whether there is no peer to ask. The only director of a swarm can still ask its leaves."""
-        return not self.other_directors and not self._links.linked()
+        return not self.online
+
+    @property
+    def online(self) -> frozenset[str]:
+        """The peers that are known to be online: the other directors, and any node that is linked to this one."""
+        return self.other_directors | self._links.linked()
 
     @property
     def other_directors(self) -> frozenset[str]:

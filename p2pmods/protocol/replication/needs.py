@@ -10,7 +10,7 @@ from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
 MAX_NEEDS: Final = 20_000  # files of one project; the largest public go.sum files have fewer than 10,000 lines
 MAX_LINE: Final = 600  # bytes in an encoded need
@@ -33,6 +33,10 @@ class Need(NamedTuple):
     @property
     def path(self) -> str:
         return self.name.rpartition("@")[0]
+
+    @property
+    def is_zip(self) -> bool:
+        return self.name.endswith(".zip")
 
     @property
     def key(self) -> FileKey:
@@ -65,6 +69,24 @@ def parse_need(line: str) -> Need:
     except (ValueError, InvalidPath, InvalidVersion):
         pass
     raise MalformedData("project", f"invalid file {printable(line, 80)!r}")
+
+
+def encode_numbers(needs: Iterable[Need], numbers: dict[Need, int]) -> str:
+    """Return the numbers of `needs` as text, and add the new ones to `numbers`.
+
+    Sets have most of their needs in common, so a saved file has one table of needs, and sets refer to its rows.
+    """
+    return " ".join(str(numbers.setdefault(need, len(numbers))) for need in needs)
+
+
+def decode_numbers(text: str, table: Sequence[Need]) -> tuple[Need, ...]:
+    """Decode a result of `encode_numbers`. Raises ValueError or IndexError."""
+    return tuple(table[int(number)] for number in text.split())
+
+
+def encode_needs(numbers: dict[Need, int]) -> list[str]:
+    """Return the table for the results of `encode_numbers`. `parse_need` decodes each line."""
+    return [need.line.decode().removesuffix("\n") for need in numbers]
 
 
 def set_digest(needs: Iterable[Need]) -> bytes:

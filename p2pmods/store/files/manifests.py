@@ -30,9 +30,8 @@ class ManifestFiles:
 
     def has(self, module: ModuleVersion) -> bool:
         """Return whether `module` has a manifest file, valid or not."""
-        return os.path.lexists(
-            f"{self._layout.data}/modules/{manifest_name(module, self._suffix)}"
-        )  # A Path is slower.
+        name = manifest_name(module, self._suffix)
+        return os.path.lexists(f"{self._layout.data}/modules/{name}")  # A Path would take longer.
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the manifest after checking its signatures, or None if it is missing or invalid."""
