@@ -6,6 +6,7 @@ import random
 import shutil
 import subprocess
 import time
+from collections import Counter
 from contextlib import ExitStack, contextmanager
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -25,41 +26,53 @@ if TYPE_CHECKING:
 
     from simulations.bench.children import Child
     from simulations.bench.upgrade_mirrors import Upgrade
-    from simulations.lab.machines import Machine, Project
+    from simulations.lab.machines import Machine, Project, RunningUpstream
     from simulations.lab.netns import Lab
 
 PROJECT_COUNTS: Final = (20, 200)
 MEMORY_TARGET: Final = 15e6  # Bytes more than without replication, for the first of PROJECT_COUNTS.
 BUILD_TARGET: Final = 1.1
 IDLE_DURATION: Final = 120.0  # Seconds.
+# A node that learns of a project downloads the zips that its go.sum lists only for the tests of dependencies.
+_STEPS: Final = ("a new project", "a fetched commit")
 _DROPPED_SHARE: Final = 0.1  # Each project lacks a different share of the modules, so that no two sets are equal.
 
 
 def fetch_together(
     lab: Lab, single: Machine, machines: Sequence[Machine], upgrade: Upgrade, environ: Mapping[str, str]
 ) -> list[Check]:
-    """Compare the upstream's bytes when `machines` fetch and merge an upgrade with those for `single` alone."""
-    project = new_release(upgrade)
-    with running_upstream(lab, project.modules, environ) as upstream:
+    """Compare the upstream's bytes for `machines` with those for `single` alone, in each of the `_STEPS`."""
+    with running_upstream(lab, new_release(upgrade).modules, environ) as upstream:
         install_old_release(upgrade, [single, *machines])
-        totals = [sum(item["bytes"] for item in upstream.tally().values())]
-        for group in ([single], machines):
-            _fetch_and_merge(group, upgrade)
-            totals.append(sum(item["bytes"] for item in upstream.tally().values()))
-    alone, together = totals[1] - totals[0], totals[2] - totals[1]
-    result = f"{together / alone:.3f} ({together / 1e6:.1f} MB / {alone / 1e6:.1f} MB)"
-    name = f"upstream bytes for {len(machines)} teammates / for one"
-    return [Check.of(name, result, f"at most {MAX_RATIO}", passed=together <= MAX_RATIO * alone)]
+        sent = [_fetch_and_merge(group, upgrade, upstream) for group in ([single], machines)]
+    checks = []
+    for step, alone, together in zip(_STEPS, *sent, strict=True):
+        result = (
+            f"{together.total() / alone.total():.3f} ({together.total() / 1e6:.1f} / {alone.total() / 1e6:.1f} MB)"
+        )
+        passed = together.total() <= MAX_RATIO * alone.total()
+        name = f"{step}: upstream bytes for {len(machines)} teammates / for one"
+        checks.append(Check.of(name, result, f"at most {MAX_RATIO}", passed=passed))
+        for path, excess in () if passed else (together - alone).most_common(15):
+            print(f"{step}: {excess / 1e6:.2f} MB more than {alone[path] / 1e6:.2f} MB for {path}")
+    return checks
 
 
-def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade) -> None:
-    project, origin = new_release(upgrade), machines[0].directory / "origin"
+def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade, upstream: RunningUpstream) -> list[Counter[str]]:
+    """Return the upstream's bytes, by path, for each of the `_STEPS`."""
+
+    def tally() -> Counter[str]:
+        return Counter({path: item["bytes"] for path, item in upstream.tally().items()})
+
+    project, origin, start = new_release(upgrade), machines[0].directory / "origin", tally()
     commit_release(origin, upgrade.old.directory)
     clones = [clone(origin, machine.directory / "clone") for machine in machines]
-    with _team(machines, project):
+    with _team(machines, project) as nodes:
         for machine, directory in zip(machines, clones, strict=True):
             _run(machine, directory, python("-m", "p2pmods", "projects", "add", "--data", str(machine.data)))
         _wait_replicated(machines, len(machines))
+        wait_until(lambda: not upstream.in_flight() and have_no_work(nodes), WORK_TIMEOUT)
+        added = tally()
         commit_release(origin, project.source)
         for directory in clones:
             git(directory, "fetch")
@@ -67,6 +80,8 @@ def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade) -> None:
         for machine, directory in zip(machines, clones, strict=True):
             git(directory, "merge", "--ff-only")
             _run(machine, directory, ["go", "mod", "download"])
+        wait_until(lambda: not upstream.in_flight() and have_no_work(nodes), WORK_TIMEOUT)
+        return [added - start, tally() - added]
 
 
 def measure_idle(machines: Sequence[Machine], project: Project) -> list[Check]:
