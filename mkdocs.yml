@@ -60,6 +60,7 @@ nav:
       - protocol/proofs.md
       - protocol/compiled.md
       - protocol/replication.md
+      - protocol/team.md
 validation:
   omitted_files: warn
   unrecognized_links: warn

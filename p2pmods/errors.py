@@ -93,6 +93,10 @@ class UserError(P2pmodsError):
         self.code = text.code if isinstance(text, Problem) else code
 
 
+class BadRequest(P2pmodsError):
+    """A request to the control API is invalid. The message says what is expected."""
+
+
 class UsageError(UserError):
     """An invalid flag, setting or argument. The exit status is 2."""
 

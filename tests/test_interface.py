@@ -172,6 +172,7 @@ async def record_swarms(recorder):
         last = (await run(name, "lab")).out.splitlines()[-1]
         recorder.lines.add(f"stdout {name}, last line = {last.partition(':')[0]}:…")
     await run("swarm list", "--json")
+    await run("team list", "--json", "--team", "lab")
     await run("swarm leave", "lab")
     await run("swarm leave", "lab", case="not a member")
 
@@ -187,7 +188,17 @@ async def record_routes(recorder):
     for route in ("/", "/-/healthz", f"/cached-only/{GREET.path}/@v/v1.0.0.zip", "/-/api/v1/absent"):
         await request("GET", route)
     await request("PUT", "/api/packages/owner/go/upload")
-    for name in ("status", "peers", "offered", "alarms", "swarms", "swarms/office", "held?text=greet", "config"):
+    for name in (
+        "status",
+        "peers",
+        "offered",
+        "alarms",
+        "swarms",
+        "swarms/office",
+        "teams",
+        "held?text=greet",
+        "config",
+    ):
         await request("GET", f"/-/api/v1/{name}")
     await request("GET", f"/-/api/v1/why?module={GREET.path}&version={GREET.version}")
     for name in ("live", "projects", "refused"):

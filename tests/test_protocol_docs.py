@@ -103,7 +103,8 @@ OUT_OF_BOUNDS = {
     "cls", sorted(nested_parts(NodeRecord).union(*map(nested_parts, MESSAGES.values())), key=lambda cls: cls.__name__)
 )
 def test_every_message_field_has_a_bound(cls: type) -> None:
-    for field in attrs.fields(cls):
+    # An entry's payload can be larger than a message, because a document is sent as a body.
+    for field in (field for field in attrs.fields(cls) if (cls.__name__, field.name) != ("Entry", "payload")):
         for value in (value for kind in field_types(field) for value in OUT_OF_BOUNDS.get(kind, [])):
             with pytest.raises((ValueError, MalformedData)):
                 field.validator(None, field, value)

@@ -21,6 +21,7 @@ EXEMPT_FILES = {
     "cli/app.py": "the help of p2pmods itself",
     "cli/help_format.py": "help text",
     "cli/command_groups.py": "help text",
+    "cli/team_commands.py": "help text",
     "config/settings.py": "the settings reference, and commands for other machines",
     "cli/commands/export.py": "for another machine",
 }
@@ -28,6 +29,9 @@ PROSE = (
     "p2pmods swarm join",  # typed on other machines
     "p2pmods join ",  # likewise
     "which `p2pmods swarm invite ",  # likewise
+    "which `p2pmods team invite` prints",  # likewise
+    "made by `p2pmods team create`",
+    "that `p2pmods team create` printed",
     "a node started with `p2pmods up`",
     "for the service with `p2pmods init`",  # Each user has only one service.
     "failed to start\nhint: run `p2pmods logs`",  # likewise

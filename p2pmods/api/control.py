@@ -13,8 +13,8 @@ from p2pmods.api.dashboard import DashboardKeys
 from p2pmods.api.endpoints.endpoint import Endpoint, NoSuchSession, json_response
 from p2pmods.api.probes import is_probe
 from p2pmods.control.alarm_commands import NoSuchAlarm
-from p2pmods.control.commands import BadRequest, UnknownModule, parse_body
-from p2pmods.errors import StoreError, UserError, printable
+from p2pmods.control.commands import UnknownModule, parse_body
+from p2pmods.errors import BadRequest, StoreError, UserError, printable
 from p2pmods.httpd.browser_guard import is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 API: Final = "/-/api/v1/"
 # The only endpoints that a dashboard key may use, and only with GET. `live` returns the current transfers, `held`
 # searches the cache, `refused` lists blocked versions and rejected downloads, and `why` explains one version.
-DASHBOARD_ENDPOINTS: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config")
+DASHBOARD_ENDPOINTS: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config", "teams")
 _UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token from node.json as a Bearer token"
 
 

@@ -243,7 +243,7 @@ class ModuleProxyApi:
         if result.source not in (SourceKind.STORE, SourceKind.MODULE_CACHE):
             self._store.audit.token_used("downloaded", key, access.token_name)
         is_unverified = not result.proven and key.kind is not FileKind.INFO
-        if not access.is_public_only and (is_unverified or not self._privacy.may_tell_peers(key.module.path)):
+        if not access.is_public_only and (is_unverified or not self._privacy.counts_as_public(key.module.path)):
             self._store.audit.token_used("served", key, access.token_name)
 
     def _count_saving(self, result: FetchResult, session: Session | None) -> None:

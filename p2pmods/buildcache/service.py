@@ -250,7 +250,7 @@ class BuildCache:
         try:
             return name != STDLIB and any(marks.refusal(ModuleVersion(path, version)) for marks in policies)
         except (InvalidPath, InvalidVersion):  # No rule can match an invalid name.
-            return any(marks.rules().allow for marks in policies)
+            return any(marks.rules().denies_unlisted for marks in policies)
 
     def _may_download(self, package: AttestedPackage) -> bool:
         """Return whether no alarm rules out the package."""
@@ -269,7 +269,7 @@ class BuildCache:
         for mesh in self._meshes():
             if not mesh.policy.is_public:
                 await mesh.zip_claims.wait_warmed_up()
-                for node in neighbors(mesh.links, mesh.lookups.other_directors):
+                for node in filter(mesh.policy.may_sign, neighbors(mesh.links, mesh.lookups.other_directors)):
                     teammates.setdefault(node, BuildCacheClient(mesh, node, self._downloaded, self.limits))
         return teammates
 
@@ -362,7 +362,9 @@ class BuildCache:
     async def _on_conflict_report(self, call: PeerRequest) -> None:
         conflict: AttestationConflict = call.message
         nodes = {conflict.first.node, conflict.second.node}
-        if self.is_on() and self._signers.trusted(nodes) == nodes:
+        policies = [mesh.policy for mesh in self._meshes() if not mesh.policy.is_public]
+        are_members = all(any(policy.may_sign(node) for policy in policies) for node in nodes)
+        if self.is_on() and are_members and self._signers.trusted(nodes) == nodes:
             await self._conflicts.report_conflict(conflict, peer=call.peer)
 
 

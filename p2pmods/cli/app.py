@@ -11,16 +11,27 @@ from typing import Final
 
 import click
 
-from p2pmods.cli import command_groups
+from p2pmods.cli import command_groups, team_commands
 from p2pmods.cli.client.settings_and_store import version_check_pending
 from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
-from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
+from p2pmods.cli.options import (
+    Flags,
+    build_cache_option,
+    complete_files,
+    data_option,
+    json_option,
+    patterns_option,
+    public_option,
+    with_default,
+    with_settings,
+    yes_option,
+)
 from p2pmods.errors import UsageError
 from p2pmods.suggested_commands import suggest
 
 # The sections of `--help`. A command that is in none of them is listed in the last one.
 SECTIONS: Final = {
-    "Get started": ("init", "join", "status", "open", "doctor", "uninstall"),
+    "Get started": ("init", "team", "join", "status", "open", "doctor", "uninstall"),
     "Build": ("run", "projects", "get", "check", "export", "import"),
     "Share": ("swarm", "token", "build-cache", "publish", "share", "pause", "resume"),
     "Inspect": ("peers", "offered", "why", "alarms", "logs", "config", "version"),
@@ -47,7 +58,7 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
     against the Go checksum database.
 
     Examples:
-      p2pmods init office            # set up this machine and create a team
+      p2pmods team create office     # set up this machine and create a team
       p2pmods join INVITE            # set up each of the other machines
       p2pmods run -- go build ./...  # or try it without changing any settings
     """
@@ -64,39 +75,21 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
     version_check_pending.set(ctx.invoked_subcommand not in _WITHOUT_VERSION_WARNING)
 
 
-_public_option = click.option("--public", is_flag=True, help="Also share public modules with nodes outside the team.")
-_build_cache_option = click.option(
-    "--build-cache/--no-build-cache",
-    default=None,
-    help=with_default(
-        "Share compiled packages with the team. This trusts teammates to run code as you, and adds -trimpath to "
-        "GOFLAGS.",
-        "ask on a terminal, otherwise no",
-    ),
-)
-_yes_option = click.option("-y", "--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
-
-
 @app.command()
 @click.argument("team", metavar="[TEAM]", required=False)
-@click.option(
-    "--private",
-    "patterns",
-    metavar="LIST",
-    help=with_default("Share the private modules that match these patterns; '' shares none.", "your GOPRIVATE"),
-)
-@_public_option
-@_build_cache_option
-@_yes_option
+@patterns_option
+@public_option
+@build_cache_option
+@yes_option
 @with_settings
 def init(
     flags: Flags, team: str | None, patterns: str | None, public: bool, build_cache: bool | None, is_sure: bool
 ) -> None:
     """Set up this machine, and optionally create a team.
 
-    Starts a node as a background service and makes the `go` command use it. With TEAM, also creates a team, leaves
-    the public swarm and prints the command that teammates run to join. Without TEAM, the node shares public modules
-    with any node on the LAN.
+    Starts a node as a background service and makes the `go` command use it. Without TEAM, the node shares public
+    modules with any node on the LAN. With TEAM, also creates a team, leaves the public swarm and prints the command
+    that teammates run to join. That team has no administrator, so prefer `p2pmods team create`.
 
     Shows its plan and asks before it changes anything, and undoes its changes if a step fails. It is safe to run
     again. `p2pmods uninstall` removes everything.
@@ -115,15 +108,15 @@ def init(
 
 @app.command()
 @click.argument("words", metavar="INVITE", nargs=-1, required=True)
-@_public_option
-@_build_cache_option
-@_yes_option
+@public_option
+@build_cache_option
+@yes_option
 @with_settings
 def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool | None, is_sure: bool) -> None:
     """Set up this machine and join a team.
 
-    Does the same as `p2pmods init TEAM`, for the team of an invite. INVITE is printed by `p2pmods init TEAM` and
-    `p2pmods swarm invite TEAM`. Afterward, `go build` gets public and private modules from your teammates.
+    Does everything that `p2pmods init` does, and leaves the public swarm. INVITE is printed by `p2pmods team create`
+    and `p2pmods team invite`. Afterward, `go build` gets public and private modules from your teammates.
 
     Examples:
       p2pmods join office:vxxi4kabhqzg...
@@ -646,7 +639,7 @@ def logs(data: Path | None, follow: bool, lines: int) -> int:
 
 
 @app.command()
-@_yes_option
+@yes_option
 @data_option
 def uninstall(data: Path | None, is_sure: bool) -> int:
     """Remove p2pmods's service, settings and data.
@@ -708,6 +701,7 @@ def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
 
 
 app.add_command(command_groups.projects)
+app.add_command(team_commands.team)
 app.add_command(command_groups.swarm)
 app.add_command(command_groups.token)
 app.add_command(command_groups.build_cache)

@@ -16,7 +16,7 @@ TOLERANT_COMMANDS: Final = frozenset(
         *("status", "doctor", "config", "logs", "open", "peers", "offered", "why", "alarms", "version"),
         *("stop", "pause", "rm", "verify", "uninstall", "setup --undo"),
         *("service status", "service remove", "build-cache status", "build-cache off"),
-        *("token list", "token revoke", "swarm list", "swarm leave", "swarm rotate"),
+        *("token list", "token revoke", "swarm list", "swarm leave", "swarm rotate", "team list"),
     }
 )
 

@@ -13,11 +13,10 @@ from p2pmods.cli.options import Flags, complete_files, data_option, json_option,
 @click.group(cls=CommandGroup, invoke_without_command=True)
 @click.pass_context
 def swarm(ctx: click.Context) -> None:
-    """Create, join and manage teams (private swarms).
+    """Change only which swarms the node is in.
 
-    A team is a group of nodes that share a secret. Teammates share public modules and the team's private modules,
-    even when the internet or your Git host is down. These commands change only the node's swarms. To set up a whole
-    machine, use `p2pmods init TEAM` or `p2pmods join INVITE`.
+    A swarm is a group of nodes that share modules: the public swarm, or a team. A team that these commands create has
+    no administrator. To set up a whole machine, use `p2pmods team create NAME` or `p2pmods join INVITE`.
 
     Examples:
       p2pmods swarm create office  # on one machine; prints an invite
@@ -75,7 +74,8 @@ def swarm_join(line: tuple[str, ...], data: Path | None) -> None:
 def swarm_invite(name: str, data: Path | None) -> None:
     """Print the invite for a team.
 
-    Any teammate can print an invite. Anyone who has it can join, so keep it secret.
+    Anyone who has it can join, so keep it secret. In a team with an administrator, this is `p2pmods team invite`.
+    In any other, every teammate can print the invite.
 
     Examples:
       p2pmods swarm invite office
@@ -91,9 +91,7 @@ def swarm_invite(name: str, data: Path | None) -> None:
     "--without",
     metavar="NODE",
     multiple=True,
-    help=with_default(
-        "Revoke the teammate with this node ID or ID prefix (see `p2pmods swarm list`). Can be repeated.", "none"
-    ),
+    help=with_default("Revoke the teammate with this name, node ID or ID prefix. Can be repeated.", "none"),
 )
 @click.option("--online-only", is_flag=True, help="Exclude all offline teammates too. They then need the new invite.")
 @data_option
@@ -102,7 +100,7 @@ def swarm_rotate(name: str, without: tuple[str, ...], online_only: bool, data: P
 
     Replaces the team's secret and sends the new one to all teammates, except those given with --without. Teammates
     who are offline get it when they return within 30 days, so name a lost machine even if it is offline. The node
-    must be running.
+    must be running. In a team with an administrator, this does what `p2pmods team remove` does.
 
     Examples:
       p2pmods swarm rotate office --without fpqapaj7  # revoke a machine

@@ -20,8 +20,8 @@ _COMMAND_HINTS: Final = {
     **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
     **dict.fromkeys(("start", "serve"), ("start a node", "up")),
     "install": ("set up this machine", "init"),
-    "invite": ("print a team's invite", "swarm invite NAME"),
-    "leave": ("leave a team", "swarm leave NAME"),
+    "invite": ("print a team's invite", "team invite"),
+    "leave": ("leave a team", "team leave"),
     "log": ("read the node's log", "logs"),
     **dict.fromkeys(("go", "build"), ("build through p2pmods", "run -- go build ./...")),
 }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.commands.build_cache import has_trimpath
@@ -33,9 +33,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """The arguments of `init` or `join`. At most one of `name` and `invite` is set.
+    """The arguments of `init` or `join`. At most one of `name`, `invite` and `accepted` is set.
 
-    `build_cache` is None if the user has not chosen.
+    `build_cache` is None if the user has not chosen. `team create` adds a `recovery_code` to the `name`, and
+    `team policy accept` passes the team with the `accepted` patterns.
     """
 
     flags: Mapping[str, object]
@@ -44,6 +45,13 @@ class Request:
     invite: str | None = None
     public: bool = False
     build_cache: bool | None = None
+    recovery_code: str = field(default="", repr=False)
+    accepted: PrivateSwarm | None = None
+
+    @property
+    def is_invited(self) -> bool:
+        """Whether the team's patterns come from the team, and not from this machine."""
+        return self.invite is not None or self.accepted is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +108,12 @@ class Plan:
             shared = f"the private modules {wanted.patterns}" if wanted.patterns else "no private modules"
             if current is None:
                 scope = "" if self.team.offered else f", which shares {shared}"
-                yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}{scope}."
+                role = ", with this machine as its administrator" if self.request.recovery_code else ""
+                yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}{scope}{role}."
             elif wanted.patterns != current.patterns:
                 yield f"Share {shared} with team {wanted.name}."
+            elif self.request.accepted is not None:
+                yield f"Treat {wanted.all_patterns} as private."
             elif replace(wanted, replicates=current.replicates) != current:
                 yield f"Update team {wanted.name} from this invite."
             setting = self.service.config.replicate
@@ -153,7 +164,7 @@ def make_plan(request: Request, *, may_ask: bool) -> Plan:
 def with_answer(plan: Plan, *, shares: bool) -> Plan:
     """Return the plan after the user has said whether to share private modules. Raises UserError."""
     assert plan.team is not None
-    team = plan.team.answered(shares=shares, is_invited=plan.request.invite is not None)
+    team = plan.team.answered(shares=shares, is_invited=plan.request.is_invited)
     return plan if team == plan.team else _make_plan(plan.request, plan.service, team)
 
 
@@ -195,25 +206,30 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
         except OutdatedInvite as error:
             wanted, notes = error.team, ["the invite is outdated, so this node keeps the team's newer secret"]
     elif request.name is not None:
-        wanted, notes = team_to_create(config.data, request.name, request.private, offers_goprivate=asks)
+        wanted, notes = team_to_create(
+            config.data, request.name, request.private, offers_goprivate=asks, recovery_code=request.recovery_code
+        )
+    elif request.accepted is not None:
+        wanted = request.accepted
     else:
         return None
     if not config.mesh or config.sumdb is None:
         advice = "set mesh = true" if not config.mesh else "turn on the checksum database (GOSUMDB, or `sumdb`)"
         raise UserError(
             f"cannot use team {wanted.name}: peer sharing is off, because {SUMDB_OFF if config.mesh else MESH_OFF}"
+            f"{', so no policy will arrive' if wanted.team_id else ''}"
             f"{HINT}{advice}; `{suggest('config')}` shows where it is set"
         )
     memberships = read_memberships(config)
     current, joined = memberships.teams.get(wanted.name), memberships.joined.get(wanted.name)
     wanted = memberships.with_team(wanted).teams[wanted.name]
-    wanted = replace(wanted, replicates=wanted.replicates or config.replicate is None)
+    wanted = replace(wanted, replicates=wanted.replicates or (config.replicate is None and request.accepted is None))
     change = TeamChange(wanted, current, joined, tuple(notes))
     if not asks or not wanted.all_patterns:
         return change
     is_shared = current is not None and current.patterns == wanted.all_patterns
     change = replace(change, offered=wanted.all_patterns)
-    return change.answered(shares=is_shared, is_invited=request.invite is not None)
+    return change.answered(shares=is_shared, is_invited=request.is_invited)
 
 
 def _is_open(config: Config) -> bool:

@@ -48,6 +48,23 @@ data_option = click.option(
     shell_complete=complete_files,
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+public_option = click.option("--public", is_flag=True, help="Also share public modules with nodes outside the team.")
+build_cache_option = click.option(
+    "--build-cache/--no-build-cache",
+    default=None,
+    help=with_default(
+        "Share compiled packages with the team. This trusts teammates to run code as you, and adds -trimpath to "
+        "GOFLAGS.",
+        "ask on a terminal, otherwise no",
+    ),
+)
+yes_option = click.option("-y", "--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+patterns_option = click.option(
+    "--private",
+    "patterns",
+    metavar="LIST",
+    help=with_default("Share the private modules that match these patterns; '' shares none.", "your GOPRIVATE"),
+)
 
 
 class SettingOption(click.Option):

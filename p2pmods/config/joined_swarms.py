@@ -3,10 +3,11 @@
 An invite is `NAME:CODE`. CODE is lowercase base32, so that neither a shell nor a chat program alters it. It encodes:
 
     4 bytes   checksum: a prefix of the SHA-256 of the name, a zero byte, and the fields below
-    1 byte    format: 1, or 2 if the team has private path patterns
-    32 bytes  the secret
-    2 bytes   format 2 only: the length of the patterns, followed by the patterns in GOPRIVATE syntax
-    1 byte    for each address: its length (6 or 18), followed by the IP address and a 2-byte port
+    1 byte    format: 1, or 2 if the team has private path patterns, or 3 if it has an administrator
+    32 bytes  the secret, or in format 3 a ticket instead (see `tickets.py`)
+    2 bytes   not in format 1: the length of the patterns, followed by the patterns in GOPRIVATE syntax
+    1 byte    for each address: its length (6 or 18), followed by the IP address and a 2-byte port; in format 3, the
+              length of a host name and its port plus 128 is possible too
 """
 
 from __future__ import annotations
@@ -24,7 +25,16 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
-from p2pmods.config.values import PUBLIC_SWARM, Address, SwarmSetting, parse_peers, parse_swarm, parse_text
+from p2pmods.config.tickets import Ticket
+from p2pmods.config.values import (
+    PUBLIC_SWARM,
+    Address,
+    SwarmSetting,
+    parse_hosts,
+    parse_peers,
+    parse_swarm,
+    parse_text,
+)
 from p2pmods.errors import UserError
 from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
@@ -39,11 +49,15 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "swarms.json"
 MAX_SWARMS: Final = 16  # Each team has its own port, sockets and tasks.
 MAX_ADDRESSES: Final = 4  # peer addresses in an invite
-MAX_FILE_SIZE: Final = 64 << 10  # bytes
-MAX_INVITE_LENGTH: Final = 4096  # characters; an invite has about 250, plus 3 for every 2 characters of patterns
+MAX_TICKET_ADDRESSES: Final = 8  # Any member redeems a ticket, so it lists several.
+MAX_HOST_LENGTH: Final = 125  # characters of a host name in a ticket
+MAX_FILE_SIZE: Final = 128 << 10  # bytes
+MAX_INVITE_LENGTH: Final = 6000  # characters; an invite has up to 500, plus 3 for every 2 characters of patterns
 MAX_REPLACED_SECRETS: Final = 64  # former secrets of the team in the `swarm` setting that the node recognizes
 _FORMAT: Final = 1
 _FORMAT_WITH_PATTERNS: Final = 2
+_FORMAT_WITH_TICKET: Final = 3
+_HOST_NAME: Final = 0x80  # added to the length of an address that is a host name
 _SECRET_SIZE: Final = 32  # bytes
 _RANDOM_SIZE: Final = 24  # random bytes in a rotated secret; the remaining bytes link it to the previous one
 _CHECKSUM_SIZE: Final = 4  # bytes
@@ -68,6 +82,10 @@ class PrivateSwarm:
     still private and still part of an invite, but this machine neither serves nor requests them. A release that does
     not know `withheld` therefore shares nothing either. `replicates` means that the user has agreed to keep the
     team's projects. The constructor raises ValueError for invalid values.
+
+    A team with an administrator has a `team_id`, the public half of its root key. Except on the machine that created
+    it, it also has the `ticket` with which this node joined. Its `patterns` are those that the user has accepted, and
+    are shared only while the team's policy lists them too.
     """
 
     name: str
@@ -76,18 +94,37 @@ class PrivateSwarm:
     patterns: Patterns = NO_PATTERNS
     withheld: Patterns = NO_PATTERNS
     replicates: bool = False
+    team_id: bytes = b""
+    ticket: Ticket | None = None
 
     def __post_init__(self) -> None:
         check_patterns(str(self.all_patterns))
         if self.patterns and self.withheld:
             raise ValueError("patterns are either shared or withheld")
-        if parse_swarm(f"{self.name}:{self.secret.hex()}").secret is None or len(self.peers) > MAX_ADDRESSES:
+        if parse_swarm(f"{self.name}:{self.secret.hex()}").secret is None or len(self.peers) > self.max_peers:
             raise ValueError("not a private swarm, or too many addresses")
+        if len(self.team_id) not in (0, _SECRET_SIZE) or (self.ticket and self.ticket.team_id != self.team_id):
+            raise ValueError("invalid team ID")
+
+    @property
+    def max_peers(self) -> int:
+        return MAX_TICKET_ADDRESSES if self.team_id else MAX_ADDRESSES
+
+    @property
+    def is_ci_job(self) -> bool:
+        """Whether this node uses the team with a CI value, and so is not a member."""
+        return self.ticket is not None and bool(self.ticket.label)
+
+    def may_become(self, other: PrivateSwarm) -> bool:
+        """Return whether `other` is this team, with the same secret or with one that may replace it."""
+        if self.team_id or other.team_id:
+            return self.team_id == other.team_id
+        return self.secret == other.secret or is_successor(self.secret, other.secret)
 
     @property
     def setting(self) -> SwarmSetting:
         """This team as a value of the `swarm` setting."""
-        return SwarmSetting(self.name, self.secret)
+        return SwarmSetting(self.name, self.secret, team_id=self.team_id)
 
     @property
     def all_patterns(self) -> Patterns:
@@ -107,6 +144,8 @@ class PrivateSwarm:
             "patterns": str(self.patterns),
             **({"withheld": str(self.withheld)} if self.withheld else {}),
             **({"replicates": True} if self.replicates else {}),
+            **({"id": self.team_id.hex()} if self.team_id else {}),
+            **({"ticket": self.ticket.pack().hex()} if self.ticket else {}),
         }
 
     @classmethod
@@ -116,9 +155,17 @@ class PrivateSwarm:
             case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
                 # Earlier releases did not write these keys.
                 patterns, withheld = (check_patterns(table.get(key, "")) for key in ("patterns", "withheld"))
-                replicates = table.get("replicates") is True
-                return cls(name, bytes.fromhex(secret), parse_peers(peers), patterns, withheld, replicates)
+                team_id, packed = (bytes.fromhex(str(table.get(key, ""))) for key in ("id", "ticket"))
+                later = table.get("replicates") is True, team_id, Ticket.unpack(packed)[0] if packed else None
+                return cls(name, bytes.fromhex(secret), parse_peers(peers), patterns, withheld, *later)
         raise ValueError("a team needs a name, a secret and peers")
+
+
+def no_administrator_error(name: str) -> UserError:
+    return UserError(
+        f"team {name} has no administrator, because it was not made by `p2pmods team create`",
+        hint=f"run `{suggest('team create NEW_NAME')}`, let everyone join that team, and then leave this one",
+    )
 
 
 def new_secret(old: bytes | None = None) -> bytes:
@@ -144,14 +191,20 @@ def _successor_secret(old: bytes, random: bytes) -> bytes:
 
 
 def format_invite(swarm: PrivateSwarm) -> str:
-    """Return the invite `NAME:CODE` for a team. Its `peers` must be IP addresses."""
-    body = bytes([_FORMAT]) + swarm.secret
-    if swarm.all_patterns:
-        text = str(swarm.all_patterns).encode()
-        body = bytes([_FORMAT_WITH_PATTERNS]) + swarm.secret + len(text).to_bytes(2, "big") + text
+    """Return the invite `NAME:CODE` for a team. Unless it has a ticket, its `peers` must be IP addresses."""
+    text = str(swarm.all_patterns).encode()
+    patterns = len(text).to_bytes(2, "big") + text
+    if swarm.team_id:
+        assert swarm.ticket is not None, "the secret of a team with an administrator is never printed"
+        body = bytes([_FORMAT_WITH_TICKET]) + swarm.ticket.pack() + patterns
+    else:
+        body = bytes([_FORMAT_WITH_PATTERNS]) + swarm.secret + patterns if text else bytes([_FORMAT]) + swarm.secret
     for peer in swarm.peers:
-        packed = ipaddress.ip_address(peer.host).packed + peer.port.to_bytes(2, "big")
-        body += bytes([len(packed)]) + packed
+        try:
+            host, kind = ipaddress.ip_address(peer.host).packed, 0
+        except ValueError:
+            host, kind = peer.host.encode(), _HOST_NAME
+        body += bytes([kind + len(host) + 2]) + host + peer.port.to_bytes(2, "big")
     code = base64.b32encode(_checksum(swarm.name, body) + body)
     return f"{swarm.name}:{code.decode().rstrip('=').lower()}"
 
@@ -185,7 +238,7 @@ def parse_swarm_setting(raw: object) -> SwarmSetting:
         team = parse_invite(text)
     except UserError as error:
         raise ValueError(str(error)) from error
-    return SwarmSetting(team.name, team.secret, team.peers, team.patterns)
+    return SwarmSetting(team.name, team.secret, team.peers, team.patterns, team.team_id, team.ticket)
 
 
 def _decode_invite(name: str, code: str) -> PrivateSwarm:
@@ -194,16 +247,19 @@ def _decode_invite(name: str, code: str) -> PrivateSwarm:
         body = data[_CHECKSUM_SIZE:]
         if not body or data[:_CHECKSUM_SIZE] != _checksum(name, body):
             raise UserError(INVALID_INVITE_MESSAGE)
-        if body[0] not in (_FORMAT, _FORMAT_WITH_PATTERNS):
+        if body[0] not in (_FORMAT, _FORMAT_WITH_PATTERNS, _FORMAT_WITH_TICKET):
             raise UserError("cannot read the invite: it is from a newer version of p2pmods\nhint: upgrade p2pmods")
-        secret, rest = body[1 : 1 + _SECRET_SIZE], body[1 + _SECRET_SIZE :]
-        patterns = ""
-        if body[0] == _FORMAT_WITH_PATTERNS:
+        secret, rest, ticket, patterns = body[1 : 1 + _SECRET_SIZE], body[1 + _SECRET_SIZE :], None, ""
+        if body[0] == _FORMAT_WITH_TICKET:
+            ticket, rest = Ticket.unpack(body[1:])
+            secret = ticket.placeholder
+        if body[0] != _FORMAT:
             end = 2 + int.from_bytes(rest[:2], "big")
             if len(rest) < end:
                 raise ValueError("truncated patterns")
             patterns, rest = rest[2:end].decode("ascii"), rest[end:]
-        swarm = PrivateSwarm(name, secret, tuple(_decode_addresses(rest)), check_patterns(patterns))
+        peers, team_id = tuple(_decode_addresses(rest, has_names=ticket is not None)), ticket and ticket.team_id
+        swarm = PrivateSwarm(name, secret, peers, check_patterns(patterns), team_id=team_id or b"", ticket=ticket)
     except ValueError as error:
         raise UserError(INVALID_INVITE_MESSAGE) from error
     for pattern in str(swarm.patterns).split(","):
@@ -220,14 +276,18 @@ def _checksum(name: str, body: bytes) -> bytes:
     return hashlib.sha256(name.encode() + b"\0" + body).digest()[:_CHECKSUM_SIZE]
 
 
-def _decode_addresses(data: bytes) -> Iterable[Address]:
+def _decode_addresses(data: bytes, *, has_names: bool) -> Iterable[Address]:
     """Yield the addresses at the end of an invite. Raises ValueError."""
     while data:
-        size, packed, data = data[0], data[1 : 1 + data[0]], data[1 + data[0] :]
+        is_name, size = divmod(data[0], _HOST_NAME)
+        packed, data = data[1 : 1 + size], data[1 + size :]
         port = int.from_bytes(packed[-2:], "big")
-        if size not in _ADDRESS_SIZES or len(packed) != size or port == 0:
+        if not (has_names if is_name else size in _ADDRESS_SIZES) or len(packed) != size or port == 0:
             raise ValueError("invalid address")
-        yield Address(str(ipaddress.ip_address(packed[:-2])), port)
+        host = parse_hosts([packed[:-2].decode()]) if is_name else [str(ipaddress.ip_address(packed[:-2]))]
+        if not host:
+            raise ValueError("empty host name")
+        yield Address(host[0], port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,26 +319,24 @@ class Memberships:
         if setting.secret is None:
             return None
         secret = self.successor if self.successor and _fingerprint(setting) in self.replaced else setting.secret
-        team = PrivateSwarm(setting.name, secret, setting.peers, setting.patterns)
+        team = PrivateSwarm(
+            setting.name, secret, setting.peers, setting.patterns, team_id=setting.team_id, ticket=setting.ticket
+        )
         joined = self._joined_as(team)
         if joined is None:
             return team
-        return PrivateSwarm(
-            team.name,
-            joined.secret if is_successor(secret, joined.secret) else secret,
-            tuple(dict.fromkeys((*joined.peers, *team.peers)))[:MAX_ADDRESSES],
-            joined.patterns if joined.all_patterns else team.patterns,
-            joined.withheld,
-            joined.replicates,
+        return replace(
+            joined,
+            secret=joined.secret if team.may_become(joined) else secret,
+            peers=tuple(dict.fromkeys((*joined.peers, *team.peers)))[: team.max_peers],
+            patterns=joined.patterns if joined.all_patterns else team.patterns,
+            ticket=team.ticket,
         )
 
     def _joined_as(self, team: PrivateSwarm) -> PrivateSwarm | None:
         """Return the joined team that is the same as `team`, even if one of the two is a rotation behind."""
         joined = self.joined.get(team.name)
-        if joined is None:
-            return None
-        one, other = joined.secret, team.secret
-        return joined if one == other or is_successor(one, other) or is_successor(other, one) else None
+        return joined if joined is not None and (joined.may_become(team) or team.may_become(joined)) else None
 
     @property
     def teams(self) -> dict[str, PrivateSwarm]:
@@ -306,12 +364,13 @@ class Memberships:
         """Return the memberships after joining `new`.
 
         `new` replaces a team of the same name if it has the same secret or that secret's successor. If the secret is
-        the same and `new` has no addresses, the old addresses are kept.
+        the same and `new` has no addresses, the old addresses are kept. A team with an administrator keeps its
+        secret, because only its document changes that.
 
         Raises UserError if another team has that name, or if the node has already joined MAX_SWARMS teams.
         """
         old = self.teams.get(new.name)
-        if old is not None and new.secret != old.secret and not is_successor(old.secret, new.secret):
+        if old is not None and not old.may_become(new):
             cause = "a different team with that name, or the invite is from before its secret was changed"
             if new.name not in self.joined:
                 raise UserError(
@@ -327,6 +386,8 @@ class Memberships:
                 f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
                 f"hint: leave one first with `{suggest('swarm leave NAME')}`"
             )
+        if old is not None and old.team_id:
+            new = replace(new, secret=old.secret)
         if old is not None and old.secret == new.secret and not new.peers:
             new = replace(new, peers=old.peers)
         current = self if old is None or old.secret == new.secret else self.with_secret(old, new)

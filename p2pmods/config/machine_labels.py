@@ -6,6 +6,8 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.errors import UserError, printable
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
@@ -75,6 +77,25 @@ def node_label(node: str, names: Mapping[str, str]) -> str:
     The ID is always included, because names are not authenticated.
     """
     return f"{names[node]} ({short_id(node)})" if names.get(node) else short_id(node)
+
+
+def find_member(text: str, names: Mapping[str, str]) -> str:
+    """Return the one ID in `names` that `text` refers to, by its name or by a prefix. Raises UserError.
+
+    A machine chooses its own name, so an ID that is as long as those shown to users has priority.
+    """
+    wanted = text.strip().casefold()
+    by_id = [node for node in names if wanted and node.startswith(wanted)]
+    by_name = [node for node, name in names.items() if wanted and name.casefold() == wanted]
+    found = (by_id or by_name) if len(wanted) >= SHORT_ID_LENGTH else (by_name or by_id)
+    if len(found) > 1:
+        labels = ", ".join(sorted(node_label(node, names) for node in found)[:10])
+        raise UserError(f"{printable(text)} matches several teammates: {labels}", hint="use the ID instead")
+    if not found:
+        raise UserError(
+            f"no teammate has the name or ID {printable(text)}", hint=f"list them with `{suggest('team list')}`"
+        )
+    return found[0]
 
 
 def with_names(text: str, names: Mapping[str, str]) -> str:

@@ -134,12 +134,19 @@ class Privacy:
         self.sessions = sessions
         self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
-    def may_tell_peers(self, path: str) -> bool:
-        """Return whether `path` is in none of the lists, so that any peer, bucket or client may learn it.
+    def counts_as_public(self, path: str) -> bool:
+        """Return whether `path` is in none of the lists, so that it gets all the checks of a public module.
 
-        If it is not, the team that shares the path may still learn it; see `owner`.
+        A team's policy cannot change that without the user's consent.
         """
         return not self._hides(self._client_lists_for(path), path)
+
+    def may_tell_peers(self, path: str) -> bool:
+        """Return whether `path` counts as public and no team's policy hides it, so that anyone may learn it.
+
+        If not, the team that shares the path may still learn it; see `owner`.
+        """
+        return self.counts_as_public(path) and not self.shared.is_proposed(path)
 
     def may_ask_proxy(self, path: str) -> bool:
         """Return whether `path` may be sent to the proxies in GOPROXY."""

@@ -1,21 +1,30 @@
 """Determine which private module paths are shared with which team.
 
 A path belongs to the first joined team whose patterns match it, unless an explicit `private` setting also matches it.
+In a team with an administrator, the team's policy must list the path too.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
+from p2pmods.config.team_document import read_documents
+from p2pmods.config.team_patterns import (
+    NO_PATTERNS,
+    intersect_patterns,
+    join_patterns,
+    split_patterns,
+    subtract_patterns,
+)
 from p2pmods.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.config.settings import Config
+    from p2pmods.config.team_document import SavedDocument
     from p2pmods.config.values import SwarmSetting
 
 
@@ -33,17 +42,34 @@ class SharedPaths:
     """The private paths that this node's teams share.
 
     `swarms` are in the order in which they were joined. `excluded` is the explicit `private` setting, whose paths are
-    shared with no team.
+    shared with no team. `policies` has the private patterns in each team's policy, if the node has it.
     """
 
     excluded: Patterns = NO_PATTERNS
     swarms: tuple[PrivateSwarm, ...] = ()
+    policies: Mapping[bytes, Patterns] = field(default_factory=dict)  # by the team's ID
 
     @classmethod
-    def from_config(cls, config: Config, swarms: Iterable[PrivateSwarm]) -> SharedPaths:
-        """Build the shared paths for a node. A `private` value that comes from Go's settings excludes nothing."""
-        is_explicit = not config.origins["private"].startswith("go env")
-        return cls(config.private if is_explicit else NO_PATTERNS, tuple(swarms))
+    def from_config(
+        cls, config: Config, swarms: Iterable[PrivateSwarm], documents: Iterable[SavedDocument] | None = None
+    ) -> SharedPaths:
+        """Build the shared paths for a node. A `private` value that comes from Go's settings excludes nothing.
+
+        `documents` default to the saved ones.
+        """
+        is_explicit, swarms = not config.origins["private"].startswith("go env"), tuple(swarms)
+        documents = read_documents(config.data, swarms).values() if documents is None else documents
+        policies = {saved.team_id: saved.policy.private for saved in documents}
+        return cls(config.private if is_explicit else NO_PATTERNS, swarms, policies)
+
+    def is_proposed(self, path: str) -> bool:
+        """Return whether a team's policy calls `path` private, whether or not the user has accepted that."""
+        return any(patterns.matches(path) for patterns in self.policies.values())
+
+    def shared_with(self, team: PrivateSwarm) -> Patterns:
+        """Return the patterns that the user and the team's policy both want to share."""
+        listed = self.policies.get(team.team_id)
+        return team.patterns if listed is None else intersect_patterns(team.patterns, listed)
 
     def matches(self, path: str) -> bool:
         """Return whether the patterns of any team make `path` private."""
@@ -53,19 +79,18 @@ class SharedPaths:
         """Return the team that `path` belongs to, or None if it is public or must stay on this machine."""
         if self.excluded.matches(path):
             return None
-        return next((swarm.setting for swarm in self.swarms if swarm.patterns.matches(path)), None)
+        for swarm in self.swarms:
+            if swarm.patterns.matches(path) and self.policies.get(swarm.team_id, swarm.patterns).matches(path):
+                return swarm.setting
+        return None
 
     def patterns(self) -> str:
         """Return the patterns that are shared with any team, except those that the `private` setting excludes."""
-        combined = ",".join(
-            dict.fromkeys(pattern for swarm in self.swarms for pattern in split_patterns(swarm.patterns))
-        )
-        return str(subtract_patterns(Patterns(combined), self.excluded))
+        return str(subtract_patterns(join_patterns(*map(self.shared_with, self.swarms)), self.excluded))
 
     def private_patterns(self) -> Patterns:
         """Return the patterns of all teams, whether or not this machine shares them."""
-        items = (pattern for swarm in self.swarms for pattern in split_patterns(swarm.all_patterns))
-        return Patterns(",".join(dict.fromkeys(items)))
+        return join_patterns(*(swarm.all_patterns for swarm in self.swarms))
 
     def pattern_warnings(self, name: str) -> list[str]:
         """Return a message for each reason why some patterns of the team `name` are not shared with it."""

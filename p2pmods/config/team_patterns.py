@@ -80,6 +80,16 @@ def split_patterns(patterns: Patterns) -> Iterator[str]:
     return filter(None, str(patterns).split(","))
 
 
+def join_patterns(*lists: Patterns) -> Patterns:
+    return Patterns(",".join(dict.fromkeys(pattern for patterns in lists for pattern in split_patterns(patterns))))
+
+
+def intersect_patterns(one: Patterns, other: Patterns) -> Patterns:
+    """Return the patterns of either list that the other list covers."""
+    covered = (filter(b.matches, split_patterns(a)) for a, b in ((one, other), (other, one)))
+    return Patterns(",".join(dict.fromkeys(pattern for patterns in covered for pattern in patterns)))
+
+
 def subtract_patterns(patterns: Patterns, others: Patterns) -> Patterns:
     """Return `patterns` except those that `others` cover. Each pattern is matched as if it were a path."""
     return Patterns(",".join(pattern for pattern in split_patterns(patterns) if not others.matches(pattern)))

@@ -12,11 +12,14 @@ import re
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from p2pmods.config.tickets import Ticket
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
 MAX_LIST_ITEMS: Final = 1000
@@ -103,13 +106,16 @@ NO_LIMIT: Final = DiskLimit(None, None)
 class SwarmSetting:
     """The swarm to join: `public`, which has no secret, or a team with a name and a 32-byte secret.
 
-    `peers` and `patterns` come from an invite. They are not part of the swarm's identity, so `==` ignores them.
+    The other fields come from an invite, and are described in `PrivateSwarm`. They are not part of the swarm's
+    identity, so `==` ignores them.
     """
 
     name: str
     secret: bytes | None
     peers: tuple[Address, ...] = field(default=(), compare=False)
     patterns: Patterns = field(default_factory=Patterns, compare=False)
+    team_id: bytes = field(default=b"", compare=False)
+    ticket: Ticket | None = field(default=None, compare=False)
 
     def __repr__(self) -> str:
         return f"SwarmSetting({self.name!r}, {'no secret' if self.secret is None else 'a secret'})"

@@ -17,18 +17,19 @@ import trio
 
 from p2pmods.buildcache.report import build_cache_status, who_compiled
 from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.private_lists import MAX_LIST_LENGTH, PrivateLists
 from p2pmods.config.values import PUBLIC_SWARM
 from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
 from p2pmods.control.refusal_report import refusals_report
 from p2pmods.control.store_reports import held_report, refused_report, why_report
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, P2pmodsError, UserError, printable
+from p2pmods.control.team_commands import edit_team
+from p2pmods.errors import BadRequest, InvalidPath, InvalidVersion, MalformedData, UserError, printable
 from p2pmods.gomod.h1 import GoSum, parse_go_sum
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.policy.marks import MarkState
 from p2pmods.projects.registry import BuildSettings, Needs
-from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.membership.messages import MAX_REVOKED
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ if TYPE_CHECKING:
     from p2pmods.reports.refusals import RefusalsReport
     from p2pmods.reports.rotation import RotationReport
     from p2pmods.reports.status import StatusReport
+    from p2pmods.reports.team import TeamReport
+    from p2pmods.team.administration import Administration
 
 MAX_MODULES: Final = 100_000  # in one request
 MAX_PATTERN_LISTS: Final = 10  # lists of private patterns in one request
@@ -75,15 +78,17 @@ class SwarmControl(Protocol):
     def invite_for(self, name: str) -> PrivateSwarm | None:
         """Return the team's secret and addresses for an invite, or None if the node is not in that team."""
 
+    def team_report(self, name: str) -> TeamReport | None:
+        """Return the members, invites and policy of a team, or None if the node is not in it."""
+
+    def administration(self, name: str) -> Administration:
+        """Return the edits to the document of a team. Raises UserError."""
+
     async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
-        """Change the team's secret, and revoke the members whose IDs start with `prefixes`. Raises UserError.
+        """Change the team's secret, and revoke the members with these names or ID prefixes. Raises UserError.
 
         The other members that are offline get the secret when they return, unless `is_online_only` is set.
         """
-
-
-class BadRequest(P2pmodsError):
-    """The request is invalid. The message says what is expected."""
 
 
 class CommandTarget(Protocol):
@@ -274,13 +279,30 @@ async def _leave(node: CommandTarget, request: CommandRequest) -> object:
     return {"left": await node.swarms.leave(request.rest)}
 
 
+@command("GET", "teams")
+async def _teams(node: CommandTarget, request: CommandRequest) -> TeamReport | dict[str, list[TeamReport]]:
+    if not request.rest:
+        found = list(filter(None, (node.swarms.team_report(swarm["name"]) for swarm in node.swarms.report())))
+        for item in found:
+            del item["policy_text"]  # The dashboard polls this list.
+        return {"teams": found}
+    if (report := node.swarms.team_report(request.rest)) is None:
+        raise UserError(f"this node is not in a team named {printable(request.rest)}")
+    return report
+
+
+@command("POST", "teams")
+async def _edit_team(node: CommandTarget, request: CommandRequest) -> object:
+    return await edit_team(node.swarms.administration(request.rest), node.commands.projects, request.body)
+
+
 @command("POST", "rotate")
 async def _rotate(node: CommandTarget, request: CommandRequest) -> RotationReport:
     without, is_online_only = request.body.get("without"), request.body.get("online_only", False)
     prefixes = without if isinstance(without, list) else [] if without is None else [without]
-    if len(prefixes) > MAX_REVOKED or not all(isinstance(p, str) and 0 < len(p) <= NODE_ID_SIZE for p in prefixes):
+    if len(prefixes) > MAX_REVOKED or not all(isinstance(p, str) and 0 < len(p) <= MAX_NAME_LENGTH for p in prefixes):
         raise BadRequest(
-            f'invalid request: "without" must be a node ID or a prefix of one, a list of up to {MAX_REVOKED}, or null'
+            f'invalid request: "without" must be a name or a node ID, a list of up to {MAX_REVOKED}, or null'
         )
     if not isinstance(is_online_only, bool):
         raise BadRequest('invalid request: "online_only" must be true or false')

@@ -18,6 +18,8 @@ from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.team_document import read_documents
+from p2pmods.control.team_health import access_problem, policy_problems
 from p2pmods.control.verdict import is_available, teams
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.problems import Code, Problem
@@ -105,12 +107,14 @@ def attention(problems: Iterable[Finding]) -> list[AttentionItem]:
 
 def settings_report(config: Config) -> SettingsReport:
     """Return what the checks need to know about the settings."""
-    invited = set[str]()
+    invited, cooldown = set[str](), config.cooldown
     with suppress(UserError):  # A damaged list of teams is reported as the reason why the mesh is off.
-        invited = {str(address) for team in read_memberships(config).teams.values() for address in team.peers}
+        joined = read_memberships(config).teams.values()
+        invited = {str(address) for team in joined for address in team.peers}
+        cooldown += sum(saved.policy.cooldown for saved in read_documents(config.data, joined).values())
     return {
         "sumdb": config.sumdb is not None,
-        "cooldown": bool(config.cooldown),
+        "cooldown": bool(cooldown),
         "signers": bool(config.signers),
         "detects_metered": config.metered is None,
         "invite_addresses": sorted(invited.difference(map(str, config.peers))),
@@ -257,10 +261,20 @@ def _teams(report: StatusReport) -> Iterator[Finding]:
         yield _connection_failure("team", problem)
 
 
+def _team_policies(report: StatusReport) -> Iterator[Finding]:
+    for team in report.get("swarms", []):
+        if "membership" in team:
+            yield from (notice("policy", problem) for problem in policy_problems(team["name"], team["membership"]))
+
+
 def team_problem(team: SwarmReport) -> Problem | None:
     """Return why a running node is cut off from `team`, or None if it is not."""
     name, unreached = printable(team["name"]), team.get("unreached", [])
     rejoin = f"ask a teammate for a new invite, and run `{suggest('join INVITE')}`"
+    if (membership := team.get("membership")) is not None:
+        if problem := access_problem(name, membership):
+            return problem
+        unreached = []  # Another member may have answered at the entrance, and the addresses in an invite grow old.
     if team.get("is_secret_stale"):  # Other machines that missed the change may still be connected.
         return Problem(f"team {name} has changed its secret, and this node did not get the new one", rejoin)
     if team["members"]:
@@ -274,7 +288,8 @@ def team_problem(team: SwarmReport) -> Problem | None:
         cause = printable(f"{unreached[0]['address']}: {unreached[0]['reason']}", 300)
         advice = f"check that a teammate's node is running; if one is, {rejoin}"
         return Problem(f"no teammate in {name} is reachable ({cause})", advice)
-    advice = f"start p2pmods on a teammate's machine, or invite one with `{suggest(f'swarm invite {name}')}`"
+    invite = suggest("team invite" if membership else f"swarm invite {name}")
+    advice = f"start p2pmods on a teammate's machine, or invite one with `{invite}`"
     return Problem(f"no teammate in {name} is online", advice)
 
 
@@ -385,6 +400,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_running, _bucket),
     (_running, _mesh_off),
     (_in_swarm, _teams),
+    (_always, _team_policies),
     (_in_swarm, _configured_peers),
     (_in_swarm, _firewall),
     (_watching_lan, _discovery),

@@ -88,7 +88,7 @@ class BucketModules:
 
     def covers(self, path: str) -> bool:
         """Return whether the module is public, so that its path may be sent to the bucket."""
-        return self._privacy.may_tell_peers(path)
+        return self._privacy.counts_as_public(path)
 
     def is_promising(self, module: ModuleVersion) -> bool:
         """Return whether the bucket works and is not known to lack the version."""

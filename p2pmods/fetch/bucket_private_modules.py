@@ -61,7 +61,7 @@ class BucketPrivateModules:
 
     def covers(self, path: str) -> bool:
         """Return whether the module is private, so that it is read from the bucket's private part."""
-        return not self._privacy.may_tell_peers(path)
+        return not self._privacy.counts_as_public(path)
 
     async def fetch(self, key: FileKey, spool: Spool, h1: str | None, *, is_last_resort: bool) -> FetchResult:
         """Download a file to the empty `spool` and verify it. Raises SourceError, and leaves `spool` to the caller.

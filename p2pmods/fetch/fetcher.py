@@ -344,7 +344,7 @@ class Fetcher:
             or not peers.fetcher.has_only_public_peers(key)
         ):
             return ""
-        return f"to get it from a peer's cache, run `{suggest('swarm create NAME')}` and have the peer join the team"
+        return f"to get it from a peer's cache, run `{suggest('team create NAME')}` and have the peer join the team"
 
     def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
         """Add the advice to use `p2pmods run` to `failure`, if teammates might have the file.

@@ -93,7 +93,7 @@ class PolicyCheck:
             key.kind is FileKind.ZIP
             and not self._store.verdicts.is_fresh(key.module, self._upstream.id)
             and not self._upstream.is_forced_offline
-            and self._privacy.may_tell_peers(key.module.path)
+            and self._privacy.counts_as_public(key.module.path)
             and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.indexed_copies(key))
         )
 
@@ -201,7 +201,7 @@ class PolicyCheck:
             with fail_fast(), trio.move_on_after(self._limits.probe_timeout):
                 try:
                     result = await self._upstream.probe_zip(
-                        key, corporate_only=not self._privacy.may_tell_peers(module.path)
+                        key, corporate_only=not self._privacy.counts_as_public(module.path)
                     )
                 except PolicyRefusal as error:
                     probe.refusal = error

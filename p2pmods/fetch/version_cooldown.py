@@ -68,13 +68,13 @@ class AllTooYoung(FetchFailed):
 class Cooldown:
     """Decides which versions are too young to be listed.
 
-    `days` is the setting, with 0 for off, and `clock` returns Unix time. Private modules, which teammates write, and
-    Go toolchains are exempt.
+    `setting` returns the days, with 0 for off, and the team's policy that they come from, if any. `clock` returns
+    Unix time. Private modules, which teammates write, and Go toolchains are exempt.
     """
 
     def __init__(
         self,
-        days: int,
+        setting: Callable[[], tuple[int, str]],
         sumdb: SumdbClient,
         fetcher: Fetcher,
         upstream: Upstream,
@@ -84,7 +84,7 @@ class Cooldown:
         limits: SearchLimits,
     ) -> None:
         self._limits = limits
-        self._days = days
+        self._setting = setting
         self._sumdb = sumdb
         self._fetcher = fetcher
         self._upstream = upstream
@@ -92,9 +92,13 @@ class Cooldown:
         self._clock = clock
         self._info_days: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_CACHED_DATES)
 
+    @property
+    def _days(self) -> int:
+        return self._setting()[0]
+
     def covers(self, path: str) -> bool:
         """Return whether the cooldown applies to the module `path`."""
-        return self._days > 0 and not is_toolchain(path) and self._privacy.may_tell_peers(path)
+        return self._days > 0 and not is_toolchain(path) and self._privacy.counts_as_public(path)
 
     async def old_enough(self, path: str, versions: Sequence[str]) -> list[str]:
         """Return those of `versions`, which are in semver order, that `go` may choose. The result may be empty."""
@@ -158,7 +162,9 @@ class Cooldown:
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
         """Return the error for the request `name` when all versions, up to `newest`, are hidden."""
         hidden = f"the newest, {newest}, is hidden {await self._describe_duration(newest)}"
-        reason = f"the cooldown setting ({self._days}d) hides all versions; {hidden}"
+        days, policy = self._setting()
+        source = f"{days}d, from {policy}" if policy else f"{days}d"
+        reason = f"the cooldown setting ({source}) hides all versions; {hidden}"
         advice = f"to use it now, request the exact version with `go get {newest}`"
         return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], reason, advice)
 

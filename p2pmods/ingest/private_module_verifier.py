@@ -323,10 +323,12 @@ class ManifestVerifier:
         def on_reply(node: str, reply: ManifestReply) -> bool:
             """Record one reply, and return whether enough trusted nodes have signed to stop waiting."""
             try:
-                signed = open_manifest(reply.manifest, module)
+                signed = open_manifest(reply.manifest, module).signed_by(mesh.policy.may_sign)
             except MalformedData as error:
                 log.info("rejected a manifest from a peer", peer=node, reason=str(error))
                 mesh.bans.ban(node)
+                return False
+            if signed is None:
                 return False
             same = manifests.get(signed.manifest)
             manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)

@@ -50,6 +50,7 @@ from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.slow_peer import ReceiveRate
 from p2pmods.protocol.identity.records import SESSION_SIZE
+from p2pmods.protocol.identity.swarm import entrance
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.roles.machine import Roles
 
@@ -387,6 +388,8 @@ def build_discovery(
     sources = AddressSources(settings.peers, KnownPeers(settings.data, tag))
     mdns = None
     if settings.mdns:
+        if settings.swarm.team_id:  # Its members find each other whatever secret they have.
+            tag = entrance(inputs.swarm.name, settings.swarm.team_id).discovery_tag
         # `on_goodbye` is bound late, because discovery needs the channel of hints from `mdns`.
         mdns = Mdns(node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.withdrawn(node))
         sources = replace(sources, hints=mdns.hints, dns_lookup=lookup_srv_peers)

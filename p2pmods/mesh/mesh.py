@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks, supervised
-from p2pmods.errors import MalformedData
+from p2pmods.errors import MalformedData, PeerError
 from p2pmods.mesh.builders import (
     MeshContext,
     MeshInputs,
@@ -27,6 +27,7 @@ from p2pmods.mesh.builders import (
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
+from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_policy import UploadPolicy, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -73,8 +74,11 @@ class Mesh:
         entropy, now = random.SystemRandom(), trio.current_time()
         self.swarm, self.node_id, self.policy, self.context = swarm, id_of_key(key), policy, context
         self._settings, self._store = settings, store
+        self.team_id = settings.swarm.team_id  # empty unless the swarm is a team with an administrator
         self.created_at = now  # on trio's clock
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
+        # Called with the address of a node that would not link to this one, as if the two had different secrets.
+        self.on_other_secret: Callable[[Address], None] = lambda _address: None
         self.sockets = start.sockets or open_sockets(settings.peer_listen, settings.data, start.ports)
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
@@ -173,6 +177,10 @@ class Mesh:
         self.bans.unban_all()
         self._coordinator.home.forget_failures(now=trio.current_time())
 
+    def rediscover(self) -> None:
+        """Dial all known addresses again, without waiting for their backoff."""
+        self._discovery.on_network_changed(self.local_addresses)
+
     def learn_records(self, records: Iterable[bytes]) -> None:
         """Learn the addresses of other nodes from signed records that a peer forwarded. Ignore invalid records."""
         for raw in records:
@@ -209,9 +217,13 @@ class Mesh:
         return str(self.local_addresses.best)
 
     async def _dial(self, address: Address, expect: str | None) -> str:
-        node = await self.links.dial(
-            address, expect=expect, deadline=trio.current_time() + self.links.limits.dial_timeout
-        )
+        deadline = trio.current_time() + self.links.limits.dial_timeout
+        try:
+            node = await self.links.dial(address, expect=expect, deadline=deadline)
+        except PeerError as error:
+            if isinstance(error.reason, OtherSecret):
+                self.on_other_secret(address)
+            raise
         self.roles.machine.on_connected(node, now=trio.current_time(), always_ask=True)
         self.roles.wake()
         return node

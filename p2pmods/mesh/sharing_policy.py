@@ -40,6 +40,9 @@ class SharingPolicy:
         self.database = database
         self.is_team_module = is_team_module
         self._privacy = privacy
+        # In a team with an administrator, a CI job has the secret, but is no member, and its signatures do not count.
+        self.is_member: Callable[[str], bool] = lambda _node: True
+        self.may_sign: Callable[[str], bool] = lambda _node: True
         self.paused = False  # whether the user has paused uploads
         self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
         self.metered_known = trio.Event()

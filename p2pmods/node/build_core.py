@@ -84,7 +84,7 @@ def build_core(context: NodeContext) -> CoreParts:
     return CoreParts(
         key=key,
         names=MachineNames(config.data, config.name),
-        signers=Signers(frozenset(config.signers), config.need, local_id=key.node_id),
+        signers=Signers(frozenset(config.signers), config.need, key.node_id, lambda: rules.teams.removed),
         go_settings=go_settings,
         privacy=privacy,
         rules=rules,
@@ -92,5 +92,5 @@ def build_core(context: NodeContext) -> CoreParts:
         sessions=sessions,
         unproven_deliveries=unproven_deliveries,
         alarms=Alarms(context.store, unproven_deliveries),
-        swarms=Swarms(config, privacy, rules.current, context.background, context.limits.mesh),
+        swarms=Swarms(config, privacy, rules, context.background, context.limits.mesh),
     )

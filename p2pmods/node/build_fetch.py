@@ -121,7 +121,7 @@ def build_fetch(
     )
     fetcher = Fetcher(sources, local_files, failures)
     cooldown = Cooldown(
-        config.cooldown,
+        core.rules.cooldown,
         sumdb.client,
         fetcher,
         upstream.client,

@@ -10,9 +10,9 @@ import trio
 
 from p2pmods.config.values import Replicate
 from p2pmods.maintenance.disk_limit import limit_in_bytes
-from p2pmods.mesh.roster import has_catalogs
 from p2pmods.store.datadir.seed_progress import SeedFile
 from p2pmods.store.eviction_and_withdrawal import Demand
+from p2pmods.team.roster import has_catalogs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -161,6 +161,7 @@ def _add_replicator(
         exchange, planner, copier, gate, role=role, key=lambda: core.key.private, limits=limits
     )
     reports.copies, reports.team_use = lambda: replicator.plan.copies, replicator.team_use
+    reports.announced = replicator.announced
     parts.services.append(exchange.serve)
     parts.tasks |= {"the exchange of projects": exchange.run}
     parts.tasks |= {"announcing projects": replicator.announce, "copying projects": replicator.copy}

@@ -78,7 +78,7 @@ def mesh_problem(config: Config, memberships: Memberships | None = None) -> Prob
     if memberships.teams:
         return None
     if has_custom_sumdb(config):
-        return Problem(CUSTOM_SUMDB, f"create a team with `{suggest('swarm create NAME')}`, or join one")
+        return Problem(CUSTOM_SUMDB, f"create a team with `{suggest('team create NAME')}`, or join one")
     if not memberships.public:
         advice = f"join a team, or rejoin the public swarm with `{suggest('swarm join public')}`"
         return Problem(NO_SWARM, advice, Code.TURNED_OFF)

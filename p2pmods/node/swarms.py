@@ -20,22 +20,30 @@ import trio
 
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
-from p2pmods.config.joined_swarms import MAX_ADDRESSES, MAX_SWARMS, Memberships, PrivateSwarm, read_memberships
+from p2pmods.config.joined_swarms import (
+    MAX_ADDRESSES,
+    MAX_SWARMS,
+    Memberships,
+    PrivateSwarm,
+    no_administrator_error,
+    read_memberships,
+)
+from p2pmods.config.machine_labels import read_names
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
-from p2pmods.errors import UserError
+from p2pmods.errors import UserError, printable
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
-from p2pmods.mesh.discovery.known_peers import KnownPeers
+from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers, save_or_log
 from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.membership.machine_names import own_name
 from p2pmods.mesh.report import swarm_report
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.node.rotation import ROTATED_REASON, Rotation
 from p2pmods.node.swarm_runner import (
     CUSTOM_SUMDB,
     SwarmRunner,
@@ -43,26 +51,38 @@ from p2pmods.node.swarm_runner import (
     mesh_problem,
     swarm_identity,
 )
+from p2pmods.policy.rule_reloading import TeamRestrictions
 from p2pmods.policy.rules import Rules
+from p2pmods.problems import HINT
 from p2pmods.store.datadir.fs import make_directories, remove_tree
+from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.state_files import BrokenFile, DamagedFile
+from p2pmods.team.administered_teams import AdministeredTeams
+from p2pmods.team.roster import Roster
+from p2pmods.team.rotation import ROTATED_REASON, Rotation
+from p2pmods.team.secret_rotation import announce_leaving
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
+    from p2pmods.config.team_document import SavedDocument
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
+    from p2pmods.policy.rule_reloading import LiveRules
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.replication.seed_queue import SeedQueue
     from p2pmods.reports.mesh import SwarmReport
     from p2pmods.reports.rotation import RotationReport
+    from p2pmods.reports.team import TeamReport
     from p2pmods.sumdb_client.peer_source import PeerSumdbSource
+    from p2pmods.team.administration import Administration
+    from p2pmods.team.report import TeamView
 
 # The subdirectory of the data directory that contains one directory for each team.
 SWARMS_DIRECTORY: Final = "swarms"
@@ -80,13 +100,13 @@ def swarm_directory(data: Path, swarm: SwarmSetting) -> Path:
 class Swarms:
     """The swarms that a node belongs to, and their meshes.
 
-    The constructor reads the memberships and tells `privacy` which private paths the teams share. `build` then binds
-    the main port, and `start` runs all meshes. `on_change` is called whenever a mesh has been added, replaced or
-    removed.
+    The constructor reads the memberships and tells `privacy` and `rules` what the teams add to them. `build` then
+    binds the main port, and `start` runs all meshes. `on_change` is called whenever a mesh has been added, replaced
+    or removed.
     """
 
     def __init__(
-        self, config: Config, privacy: Privacy, rules: Callable[[], Rules], nursery: Tasks, limits: MeshLimits
+        self, config: Config, privacy: Privacy, rules: LiveRules | None, nursery: Tasks, limits: MeshLimits
     ) -> None:
         self._rules = rules
         self.on_change: Callable[[], None] = lambda: None
@@ -104,8 +124,6 @@ class Swarms:
         except BrokenFile as error:
             # The file may say that the user has left the public swarm, or that some paths are private.
             self._memberships, self._damage = Memberships(config.swarm, public_choice=False), error
-        # Do this before any task starts, so that none can leak these paths.
-        privacy.set_shared(SharedPaths.from_config(config, self._memberships.all_teams))
         self._runners: list[SwarmRunner] = []
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
@@ -113,6 +131,12 @@ class Swarms:
         self.problem = str(why_off) if why_off else None  # why the node runs no mesh; teams are saved even then
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
+        self._policy_lock = trio.Lock()
+        self._administered = AdministeredTeams(self, self.rotation, config.data, nursery, self._apply_policies)
+        self._administered.update(self._memberships.all_teams)
+        self._policies: Sequence[object] = []
+        # Do this before any task starts, so that none can leak the teams' paths.
+        self._restrict(self._administered.saved())
 
     def build(self, parts: MeshParts, seed_queue: SeedQueue | None) -> None:
         """Create the mesh that has the main port, if there is one. Raises CannotListenForPeers.
@@ -185,13 +209,43 @@ class Swarms:
         """
         reports: list[SwarmReport] = []
         for swarm, team in self._wanted().items():
-            patterns = str(team.patterns if team else "")
-            report = swarm_report(swarm.name, self.find_mesh(swarm), is_team=bool(team), patterns=patterns)
+            patterns = str(self._privacy.shared.shared_with(team) if team else "")
+            report = swarm_report(swarm.name, self._running_mesh(swarm), is_team=bool(team), patterns=patterns)
             reports.append({**report, **self.rotation.report(swarm)})
+            if team and team.team_id and (membership := self._view(team, {}).membership()) is not None:
+                reports[-1]["membership"] = membership
         return reports
+
+    def team_report(self, name: str) -> TeamReport | None:
+        """Return the members, invites and policy of a team, or None if the node is not in it."""
+        if (team := self.team(name)) is None:
+            return None
+        names = {**read_names(self._config.data), self._node_id: own_name(self._config.name)}
+        view = self._view(team, names)
+        saved = None if view.document is None else view.document.saved
+        return {**view.report(), "policy_text": "" if saved is None else saved.text}
+
+    @property
+    def _node_id(self) -> str:
+        return saved_node_id(self._config.data) or "" if self._parts is None else self._parts.key.node_id
+
+    def _view(self, team: PrivateSwarm, names: Mapping[str, str]) -> TeamView:
+        from p2pmods.team.report import TeamView
+
+        parts = self._administered.documents.get(team.name), self._administered.syncs.get(team.name)
+        roster = self.rotation.roster(team) if names else Roster(swarm_identity(team.setting))
+        return TeamView(team, self._node_id, names, roster, self._running_mesh(team.setting), *parts)
 
     def find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
         return next((runner.mesh for runner in self._runners if runner.setting == swarm), None)
+
+    def _predecessor(self, swarm: SwarmSetting) -> Mesh | None:
+        """Return the mesh with the secret that `swarm` is replacing, if there is one."""
+        return next((runner.mesh for runner in self._runners if self._successors.get(runner.setting) == swarm), None)
+
+    def _running_mesh(self, swarm: SwarmSetting) -> Mesh | None:
+        """Like `find_mesh`, but also between the saving of a new secret and the start of its mesh."""
+        return self.find_mesh(swarm) or self._predecessor(swarm)
 
     def patterns(self) -> str:
         """Return the patterns of all private paths that the node's teams share, separated by commas."""
@@ -215,6 +269,7 @@ class Swarms:
                 await self._nursery.start(runner.run)
             await self._update_meshes()
         await self.rotation.start()
+        await self._administered.wait_for_policy(self._memberships.configured)
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join a team and save it for future starts. Raises UserError.
@@ -227,6 +282,8 @@ class Swarms:
             if old is not None and old.secret != new.secret:
                 await self.rotation.adopt_invite(old, new)
             await self._apply(memberships, new.setting)
+            if old is not None and (sync := self._administered.syncs.get(new.name)) is not None:
+                sync.on_new_ticket()
             return list(map(str, self._endpoints(new.setting)))
 
     async def join_public(self) -> list[str]:
@@ -248,6 +305,11 @@ class Swarms:
         Returns False if the node was not in the public swarm, or had not joined the team by command. If a damaged
         file leaves the teams unknown, it leaves all of them, and the file is kept as a backup.
         """
+        if name in self._memberships.joined and name not in self._memberships.without_team(name).teams:
+            if (sync := self._administered.syncs.get(name)) is not None:
+                await sync.announce_leaving()
+            elif (mesh := self.find_mesh(self._memberships.teams[name].setting)) is not None:
+                await announce_leaving(mesh)
         async with self.lock:
             try:
                 memberships = await self._load()
@@ -281,14 +343,28 @@ class Swarms:
 
     def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Return the endpoints at which the members of `swarm` can reach this node."""
-        mesh = self.find_mesh(swarm)
+        mesh = self._running_mesh(swarm)
         return () if mesh is None else mesh.local_addresses.endpoints
 
-    # Secret rotation. See `Teams` in `p2pmods.node.rotation` for the methods that it calls.
+    # Secret rotation. See `Teams` in `p2pmods.team.rotation` for the methods that it calls.
 
     async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
-        """See `Rotation.rotate`."""
+        """See `Rotation.rotate`, or `Administration.remove` for a team with an administrator."""
+        if (team := self.team(name)) is not None and team.team_id:
+            return await self.administration(name).remove(prefixes, is_online_only=is_online_only)
         return await self.rotation.rotate(name, prefixes, is_online_only=is_online_only)
+
+    def administration(self, name: str) -> Administration:
+        """Return the edits to the document of the team `name`. Raises UserError."""
+        from p2pmods.team.administration import Administration
+
+        team = self.team(name)
+        if team is None or (mesh := self._running_mesh(team.setting)) is None:
+            cause = self.problem or f"this node is not connected to it{HINT}find the cause with `{suggest('doctor')}`"
+            raise UserError(f"cannot change team {printable(name)}: {cause}")
+        if (sync := self._administered.syncs.get(name)) is None:
+            raise no_administrator_error(name)
+        return Administration(team, sync, mesh, self.rotation.roster(team))
 
     def teams(self) -> dict[str, PrivateSwarm]:
         """Return the node's teams by name."""
@@ -337,13 +413,27 @@ class Swarms:
 
     async def _save(self, memberships: Memberships) -> None:
         """Write the memberships to disk, and update the private paths that the teams share. Raises UserError."""
-        shared = SharedPaths.from_config(self._config, memberships.all_teams)
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(memberships.write, self._config.data)
-            await trio.to_thread.run_sync(self._privacy.set_shared, shared)
-        self._memberships, self._damage = memberships, None
+            self._memberships, self._damage = memberships, None
+            self._administered.update(memberships.all_teams)
+            await self._apply_policies()
         self.commands.problem = why_off = mesh_problem(self._config, memberships)
         self.problem = str(why_off) if why_off else None
+
+    async def _apply_policies(self) -> None:
+        async with self._policy_lock:
+            await trio.to_thread.run_sync(self._restrict, self._administered.saved())
+
+    def _restrict(self, documents: Sequence[SavedDocument]) -> None:
+        """Put the teams' private paths and policies into effect. Blocks."""
+        shared = SharedPaths.from_config(self._config, self._memberships.all_teams, documents)
+        if shared != self._privacy.shared:
+            self._privacy.set_shared(shared)
+        policies = [(saved.team_id, saved.text, saved.author, saved.removed) for saved in documents]
+        if self._rules is not None and policies != self._policies:  # Most changes to a document do not affect them.
+            self._rules.set_teams(TeamRestrictions.of(documents))
+        self._policies = policies
 
     async def _apply(self, memberships: Memberships, required: SwarmSetting | None = None) -> None:
         """Save `memberships` and update the meshes. Raises UserError."""
@@ -450,8 +540,12 @@ class Swarms:
         )
         policy.paused = self.commands.paused
         config, ports = self._mesh_config(swarm)
-        old = next((other.mesh for other in self._runners if self._successors.get(other.setting) == swarm), None)
+        old = self._predecessor(swarm)
         sockets = None
+        if old is not None and swarm.team_id and (team := self.team(swarm.name)) is not None:
+            # Members with the previous secret get the new one when they are dialed.
+            known = (KnownPeer(node, item.endpoints) for node, item in self.rotation.roster(team).members.items())
+            save_or_log(KnownPeers(config.data, swarm_identity(swarm).discovery_tag), known)
         if old is not None:
             with suppress(OSError):  # a mesh that is restarting has closed its sockets
                 sockets = old.sockets.duplicate()
@@ -469,6 +563,8 @@ class Swarms:
     def _on_new_mesh(self, runner: SwarmRunner) -> None:
         if (team := self.team(runner.setting.name)) is not None and team.setting == runner.setting:
             self.rotation.attach(runner.mesh)
+        if runner.mesh.team_id and (parts := self._parts) is not None:
+            self._administered.attach(runner.mesh, lambda: parts.key.private, parts.store.audit)
         self.on_change()
 
     async def watch_private_patterns(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -478,10 +574,11 @@ class Swarms:
         advertised again.
         """
         task_status.started()
-        before = self._privacy.state, self._rules()
+        rules = Rules if self._rules is None else self._rules.current
+        before = self._privacy.state, rules()
         while True:
             await trio.sleep_until(next_tick(self._limits.swarms.private_poll_interval))
-            if (now := (self._privacy.state, self._rules())) != before:
+            if (now := (self._privacy.state, rules())) != before:
                 for mesh in self.meshes():
                     mesh.store_advertiser.refresh()
                 before = now
@@ -518,7 +615,7 @@ class StoppedSwarms(Swarms):
     """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
-        super().__init__(config, privacy, Rules, nursery, MeshLimits())
+        super().__init__(config, privacy, None, nursery, MeshLimits())
 
     def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Choose the port that the node will use for `swarm`, and return its endpoints. Raises UserError."""

@@ -78,7 +78,7 @@ class Mark:
             case MarkState.MALWARE | MarkState.BLOCKED:
                 return f"use another version, and run `{suggest('alarms')}` to list the affected projects"
             case MarkState.DENIED:
-                return "use a version that the rules allow, or ask the proxy's operator to change them"
+                return "use a version that the rules allow, or ask whoever set them to change them"
             case MarkState.REMOVED:
                 return f"unblock it with `{suggest(f'get {self.module}')}`"
 

@@ -1,8 +1,10 @@
-"""Keeps a running node's `deny` and `allow` rules in step with config.toml."""
+"""Keeps a running node's `deny` and `allow` rules in step with config.toml and with its teams' policies."""
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, cast
 
 import structlog
@@ -15,15 +17,36 @@ from p2pmods.problems import Problem
 from p2pmods.system.file_watch import Reloading
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from p2pmods.config.settings import Config
+    from p2pmods.config.team_document import SavedDocument
     from p2pmods.policy.rules import Rule
     from p2pmods.reports.modules import RulesReport
 
 _KEYS: Final = ("deny", "allow")
 
 log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class TeamRestrictions:
+    """What a node's teams add to its own settings: their rules, the longest cooldown, and the removed keys."""
+
+    rules: tuple[Rules, ...] = ()
+    cooldown: int = 0
+    cooldown_source: str = ""
+    removed: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, documents: Iterable[SavedDocument]) -> TeamRestrictions:
+        documents = list(documents)
+        policies = [(saved.policy, saved.source) for saved in documents]
+        return cls(
+            tuple(Rules(policy.deny, policy.allow, source=f"from {source}") for policy, source in policies),
+            *max(((policy.cooldown, source) for policy, source in policies), default=(0, "")),
+            frozenset[str]().union(*(saved.removed for saved in documents)),
+        )
 
 
 class LiveRules:
@@ -41,6 +64,9 @@ class LiveRules:
         with suppress(UserError):  # There is no home directory.
             self._files.append(user_config_file())
         self._rules = Rules(config.deny, config.allow)
+        self._cooldown = config.cooldown
+        self._lock = threading.Lock()
+        self.teams = TeamRestrictions()
         self._file = Reloading(
             self._files,
             self._load,
@@ -54,6 +80,16 @@ class LiveRules:
         """Return the rules, after reloading them if the file has changed. The same rules are the same object."""
         self._file.refresh()
         return self._rules
+
+    def set_teams(self, teams: TeamRestrictions) -> None:
+        """Apply the teams' policies. `current` then returns a new object, so cached responses are dropped. Blocks."""
+        with self._lock:
+            self.teams, self._rules = teams, Rules(self._rules.deny, self._rules.allow, teams.rules)
+
+    def cooldown(self) -> tuple[int, str]:
+        """Return the cooldown in days, and the team's policy that it comes from, or ""."""
+        teams = self.teams
+        return (teams.cooldown, teams.cooldown_source) if teams.cooldown > self._cooldown else (self._cooldown, "")
 
     def report(self) -> RulesReport:
         """Return `rules` of `status --json`."""
@@ -79,6 +115,7 @@ class LiveRules:
             for key in _KEYS
         )
         if (deny, allow) != (self._rules.deny, self._rules.allow):
-            self._rules = Rules(deny, allow)
+            with self._lock:
+                self._rules = Rules(deny, allow, self.teams.rules)
             log.info("reloaded the rules", deny=len(deny), allow=len(allow))
         return given

@@ -185,42 +185,65 @@ _compile: Final = lru_cache(MAX_COMPILED_PATTERNS)(Patterns)  # on first use, be
 
 
 class Rules:
-    """Both lists of rules. It is false if they are empty. Immutable and thread-safe."""
+    """Both lists of rules. It is false if they deny nothing. Immutable and thread-safe.
 
-    def __init__(self, deny: Sequence[Rule] = (), allow: Sequence[Rule] = ()) -> None:
+    A version must also pass the rules of each of the `teams`, whose `source` says who has set them.
+    """
+
+    def __init__(
+        self, deny: Sequence[Rule] = (), allow: Sequence[Rule] = (), teams: Sequence[Rules] = (), source: str = ""
+    ) -> None:
         self.deny: Final = tuple(deny)
         self.allow: Final = tuple(allow)
+        self.teams: Final = tuple(filter(None, teams))
+        self._source = source
         self._denying = lru_cache(MAX_CACHED_PATHS)(_RuleIndex(deny, ignore_case=True).find)
         self._allowing = lru_cache(MAX_CACHED_PATHS)(_RuleIndex(allow, ignore_case=False).find)
 
     def __bool__(self) -> bool:
-        return bool(self.deny or self.allow)
+        return bool(self.deny or self.allow or self.teams)
+
+    @property
+    def denies_unlisted(self) -> bool:
+        """Whether a module that no rule matches is denied."""
+        return any(rules.allow for rules in (self, *self.teams))
 
     def covers(self, path: str) -> bool:
         """Return whether any version of the module `path` may be denied."""
-        return bool(self.allow or (self.deny and self._denying(path)))
+        if self.allow or (self.deny and self._denying(path)):
+            return True
+        return bool(self.teams) and any(team.covers(path) for team in self.teams)
 
     def may_deny_under(self, patterns: Patterns) -> bool:
         """Return whether the rules may deny a module that matches `patterns`. It errs toward True."""
         others = [text.strip("/").lower().split("/") for text in f"{patterns},{patterns.also}".split(",") if text]
-        denied = (pattern.lower().split("/") for rule in self.deny for pattern in rule.patterns)
+        deny = (rule for rules in (self, *self.teams) for rule in rules.deny)
+        denied = (pattern.lower().split("/") for rule in deny for pattern in rule.patterns)
         return bool(patterns) and (
-            bool(self.allow) or any(all(map(_may_overlap, one, other)) for one in denied for other in others)
+            self.denies_unlisted or any(all(map(_may_overlap, one, other)) for one in denied for other in others)
         )
 
     def denial(self, module: ModuleVersion) -> str | None:
         """Return why `module` is denied, as the reason followed by the rule, or None if it is allowed."""
         if not self.covers(module.path) or module.path == _CONTROL_PATH:
             return None
+        return next(filter(None, (rules._own_denial(module) for rules in (*self.teams, self))), None)
+
+    def _own_denial(self, module: ModuleVersion) -> str | None:
         for rule, pattern in self._denying(module.path):
             if module.version in rule.versions:
-                return _explain(rule, f"deny rule {rule.number}: {rule.describe(pattern)}")
+                return self._explain(rule.reason, f"deny rule {rule.number}: {rule.describe(pattern)}")
         allowing = [rule for rule, _ in self._allowing(module.path)]
         if not self.allow or any(module.version in rule.versions for rule in allowing):
             return None
         if not allowing:
-            return "no allow rule matches this module"
-        return _explain(allowing[0], f"allow rule {allowing[0].number} allows only {allowing[0].versions.text}")
+            return self._explain("", "no allow rule matches this module")
+        rule = allowing[0]
+        return self._explain(rule.reason, f"allow rule {rule.number} allows only {rule.versions.text}")
+
+    def _explain(self, reason: str, cause: str) -> str:
+        cause = "; ".join(filter(None, (printable(cause), self._source)))
+        return f"{reason} ({cause})" if reason else cause
 
 
 def _may_overlap(one: str, other: str) -> bool:
@@ -228,7 +251,3 @@ def _may_overlap(one: str, other: str) -> bool:
     if _WILDCARDS.search(one):
         return bool(_WILDCARDS.search(other)) or _compile(one).matches(other)
     return _compile(other).matches(one)
-
-
-def _explain(rule: Rule, cause: str) -> str:
-    return f"{rule.reason} ({printable(cause)})" if rule.reason else printable(cause)

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.projects.inventory import Inventory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.projects.registry import KnownProject, Projects
+    from p2pmods.protocol.replication.needs import Need
     from p2pmods.reports.projects import (
         CopiesReport,
         ProjectReport,
@@ -38,6 +39,8 @@ class ProjectReports:
         self.copies: Callable[[], Mapping[str, CopiesReport]] = dict
         self.replication: Callable[[], ReplicationReport | None] = lambda: None
         self.team_use: Callable[[ModuleVersion], TeamUseReport | None] = lambda _module: None
+        # Returns the files that each member of a team has announced.
+        self.announced: Callable[[str], Mapping[str, Iterable[Need]]] = lambda _team: {}
         self._local_files = local_files
 
     def report(self) -> ProjectsReport:

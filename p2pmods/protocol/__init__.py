@@ -12,6 +12,8 @@ up, are:
 - `roles`: whether a node is a director or a leaf (any other node).
 - `directory`: who has which zip, and who may download it from the upstream.
 - `transfer`: moving files between nodes, whole or in pieces.
+- `replication`: the projects that teammates announce, and who keeps copies of them.
+- `team`: the signed document of a team that has an administrator.
 - `buildcache.py`: the messages of the shared build cache.
 
 `docs/protocol/index.md` is the specification, and defines the terms.

@@ -83,7 +83,7 @@ class Exchange:
         while True:
             await self._load_teams()
             for team in list(self.teams.values()):
-                team.catalogs.expire(now=time.time())
+                team.catalogs.expire(team.mesh.policy.is_member, now=time.time())
                 if team.mesh.policy.is_uploading:
                     await self._read_logs(team)
                     await self._notify_neighbors(team)
@@ -102,7 +102,7 @@ class Exchange:
                 old = self.teams.get(name)
                 if old is not None and old.mesh is mesh:
                     teams[name] = old
-                elif old is not None and is_successor(old.mesh.swarm.secret, mesh.swarm.secret):
+                elif old is not None and _is_same_team(old.mesh, mesh):
                     teams[name] = Team(mesh, old.catalogs)
                 else:
                     catalogs = await trio.to_thread.run_sync(read_catalogs, self._data, mesh.swarm)
@@ -217,7 +217,8 @@ class _LogReader:
         try:
             listing, _ = await self._request(ListCatalogs(neighbor.cursor), CatalogList)
             for version in listing.versions:
-                if self._catalogs.wants(version.node, version.serial, now=time.time()):
+                is_member = self._mesh.policy.is_member(version.node)
+                if is_member and self._catalogs.wants(version.node, version.serial, now=time.time()):
                     await self._read_catalog(version.node)
         except BaseException:
             neighbor.attempts = attempts
@@ -267,6 +268,10 @@ class _LogReader:
             await response.discard()
             raise PeerError(self._node, f"unexpected response, or one larger than {max_size:,} bytes")
         return response.message, b"".join([part async for part in response])
+
+
+def _is_same_team(old: Mesh, new: Mesh) -> bool:
+    return old.team_id == new.team_id and (bool(new.team_id) or is_successor(old.swarm.secret, new.swarm.secret))
 
 
 def _encode_set(found: ProjectSet, request: Any) -> bytes:

@@ -125,7 +125,8 @@ class Replicator:
         self.plan = plan = await trio.to_thread.run_sync(self._planner.plan, views) if views else Plan()
         here = no_go()
         for team, view in zip(teams, views, strict=True):
-            if any(view.role) or view.node in view.members:  # An empty catalog withdraws an earlier one.
+            # An empty catalog withdraws an earlier one.
+            if (any(view.role) or view.node in view.members) and team.mesh.policy.is_member(view.node):
                 platform = (
                     f"{here.system}-{here.machine}" if view.role.announces and not self._planner.is_seed else ""
                 )
@@ -190,6 +191,21 @@ class Replicator:
             if self.problem is not None or all(other.digest != job.digest for other in self.plan.jobs):
                 return
             await self._copier.copy_needs(team.mesh, needs)
+
+    def announced(self, name: str) -> dict[str, set[Need]]:
+        """Return the files that the projects of each member of the team `name` need. Blocks."""
+        if (team := self._exchange.teams.get(name)) is None:
+            return {}
+        members, sets = team.catalogs.members, team.catalogs.sets
+        return {
+            node: {
+                need
+                for item in catalog.announcement.sets
+                if item.id != PUBLISHED and item.digest in sets
+                for need in sets[item.digest].needs
+            }
+            for node, catalog in members.items()
+        }
 
     def team_use(self, module: ModuleVersion) -> TeamUseReport | None:
         """Return the teammates that have or need the zip of `module`, or None if there are none. Blocks."""

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.mesh.roster import catalogs_path, read_roster
 from p2pmods.protocol.replication.catalogs import Catalogs, ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE, Catalog, Cursor
 from p2pmods.protocol.replication.needs import Need, decode_numbers, encode_needs, encode_numbers, parse_need
 from p2pmods.protocol.wire.codec import decode_as, encode
 from p2pmods.store.datadir.fs import make_directories
 from p2pmods.system.state_files import BrokenFile, read_json
+from p2pmods.team.roster import catalogs_path, read_roster
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

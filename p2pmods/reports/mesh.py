@@ -5,6 +5,7 @@ from typing import NotRequired, TypedDict
 from p2pmods.reports.build_cache import BuildCacheTraffic, PackageCounts
 from p2pmods.reports.common import TrafficReport
 from p2pmods.reports.rotation import RosterReport
+from p2pmods.reports.team import MembershipReport
 
 
 class PeerSummary(TypedDict):
@@ -95,6 +96,7 @@ class SwarmReport(RosterReport):
     role: NotRequired[str]  # as in `MeshReport`; missing if this node is not connected
     crowded: NotRequired[bool]  # as in `MeshReport`
     unreached: NotRequired[list[UnreachedPeer]]  # includes the addresses in the invite
+    membership: NotRequired[MembershipReport]  # only in a team with an administrator
 
 
 class PeersReport(TypedDict):

@@ -83,12 +83,12 @@ class FileUploader:
 
         The `.mod` of a denied version is still served, because `go` needs it for the module graph.
         """
-        if self._privacy.may_tell_peers(module.path) and not any(file.proven for file in self._copies(module)):
+        if self._privacy.counts_as_public(module.path) and not any(file.proven for file in self._copies(module)):
             return False  # It may be a module from Go's module cache that is private in another shell.
         return not self._is_hidden(module) and not self._store.marks(FileKey(module, kind))
 
     def _is_hidden(self, module: ModuleVersion) -> bool:
-        return self._signer is None and not self._privacy.may_tell_peers(module.path)
+        return self._signer is None and not self._privacy.counts_as_public(module.path)
 
     async def has(self, key: FileKey) -> bool:
         """Return whether the bucket has the file. It is not asked about a path that it must not see."""
@@ -140,7 +140,7 @@ class FileUploader:
 
     async def _upload_evidence(self, module: ModuleVersion) -> list[StoredFile]:
         """Upload the version's record or manifest, and return the local `.mod` files and zips that it verifies."""
-        if not self._privacy.may_tell_peers(module.path):
+        if not self._privacy.counts_as_public(module.path):
             signed = None if self._signer is None else await self._signer.manifest(module)
             if signed is None or not self._signers.is_satisfied_by(signed.signatures):
                 return []

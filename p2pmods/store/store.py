@@ -315,7 +315,7 @@ class Store:
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""
         signers = self._core.signers
-        signed = self._core.rows.signed(path) if signers.allowed or signers.required > 1 else ()
+        signed = self._core.rows.signed(path) if signers.allowed or signers.required > 1 or signers.removed() else ()
         return {row.key for row in signed if not self.is_still_trusted(row)}
 
     def indexed_copies(self, key: FileKey) -> list[StoredFile]:

@@ -85,7 +85,7 @@ class CachingSumdbClient:
     - `nursery`: runs the shared fetches, and must outlive this object.
     - `url`: the URL from GOSUMDB, if it has one. No other URL is then used.
     - `on_alarm`: called once if the database contradicts itself.
-    - `track_growth`: fetch a tree head every day, so that `growth` can date records.
+    - `track_growth`: returns whether to fetch a tree head every day, so that `growth` can date records.
     """
 
     def __init__(
@@ -98,7 +98,7 @@ class CachingSumdbClient:
         url: str | None = None,
         on_alarm: Callable[[DatabaseAlarm], None] = lambda _: None,
         peering: SumdbPeering = NO_PEERING,
-        track_growth: bool = False,
+        track_growth: Callable[[], bool] = bool,
         limits: SumdbLimits,
     ) -> None:
         verifier, privacy = parse_verifier(key), peering.privacy
@@ -219,7 +219,7 @@ class CachingSumdbClient:
             if peers_retry.is_due or self._checker.problem is None:
                 await self._checker.retry_unchecked()
                 peers_retry.record(self._checker.problem)
-            if self._track_growth:
+            if self._track_growth():
                 await self._fetch_daily_head()
             with contextlib.suppress(StoreError):
                 await trio.to_thread.run_sync(self._files.flush)

@@ -24,7 +24,7 @@ from p2pmods.protocol.identity.key import node_id, public_key_from_id
 from p2pmods.sumdb.note import MAX_SIGNATURES, Verifier, join_note, make_signer, make_verifier, open_note
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -69,6 +69,11 @@ class SignedManifest:
         """The signed note, as it is stored and sent."""
         return join_note(self.manifest.text, self.signatures.values())
 
+    def signed_by(self, is_wanted: Callable[[str], bool]) -> SignedManifest | None:
+        """Return this manifest with only the signatures of the wanted nodes, or None if it has none."""
+        signatures = {node: line for node, line in self.signatures.items() if is_wanted(node)}
+        return SignedManifest(self.manifest, signatures) if signatures else None
+
     def merge_signatures(self, other: SignedManifest, signers: Signers | None = None) -> SignedManifest:
         """Return this manifest with the signatures of `other` added, up to MAX_SIGNATURES. The texts must be equal.
 
@@ -87,16 +92,19 @@ class Signers:
     """The policy for trusting signatures: `required` signatures from `allowed` nodes are enough.
 
     If `allowed` is empty, every node is trusted. The signature of this node, `local_id`, is enough by itself, because
-    it means that this node downloaded the version from its origin.
+    it means that this node downloaded the version from its origin. `removed` returns the nodes that an administrator
+    has removed from a team, which are never trusted.
     """
 
     allowed: frozenset[str] = frozenset()
     required: int = 1
     local_id: str = ""
+    removed: Callable[[], frozenset[str]] = frozenset
 
     def trusted(self, nodes: Iterable[str]) -> frozenset[str]:
         """Return the nodes among `nodes` whose signatures are trusted."""
-        return frozenset(nodes) & (self.allowed | {self.local_id}) if self.allowed else frozenset(nodes)
+        nodes = frozenset(nodes) - (self.removed() - {self.local_id})
+        return nodes & (self.allowed | {self.local_id}) if self.allowed else nodes
 
     def is_satisfied_by(self, nodes: Iterable[str]) -> bool:
         """Return whether signatures from `nodes` are enough to trust a manifest."""

@@ -33,6 +33,7 @@ from simulations.lab import (
     server,
     simultaneous_start,
     suspend_resume,
+    team_administration,
     team_privacy,
     team_setup,
     upgrade,
@@ -240,6 +241,10 @@ def _team_setup(options: argparse.Namespace, base: Path) -> int:
     return _in_office(options, base, team_setup.MIXED_CASES if options.older else team_setup.CASES)
 
 
+def _team_administration(options: argparse.Namespace, base: Path) -> int:
+    return _in_office(options, base, team_administration.MIXED_CASES if options.older else team_administration.CASES)
+
+
 def _outage(options: argparse.Namespace, base: Path) -> int:
     return _in_office(options, base, outage_drill.CASES)
 
@@ -326,6 +331,7 @@ _SCENARIOS: Final = {
     "breakages": _origin_failures,
     "canary": _canary,
     "team": _team_setup,
+    "admin": _team_administration,
     "outage": _outage,
     "replication": _replication_cost,
     "server": _server,

@@ -68,7 +68,7 @@ class Machine:
     ) -> None:
         """Create the machine. It runs the p2pmods in `checkout`."""
         self.host = host
-        self._checkout = checkout
+        self.checkout = checkout
         self.directory = directory
         self._go = go
         self._environ = environ
@@ -101,8 +101,8 @@ class Machine:
         """Start Python with these arguments, appending its stderr to node.log."""
         with_log = ["sh", "-c", 'log=$1; shift; exec "$@" 2>>"$log"', "sh", str(self.directory / "node.log")]
         command = self.host.command(*with_log, *python(*arguments))
-        settings = {**self.settings(), "PYTHONPATH": str(self._checkout), **(environ or {})}
-        return Child(command, directory=self._checkout, environ=settings, deadline=PROCESS_TIMEOUT)
+        settings = {**self.settings(), "PYTHONPATH": str(self.checkout), **(environ or {})}
+        return Child(command, directory=self.checkout, environ=settings, deadline=PROCESS_TIMEOUT)
 
     def fresh_download(self, project: Project, goproxy: str) -> subprocess.Popen[str]:
         """Start `go mod download` with an empty module cache, unless the project is an upgrade."""

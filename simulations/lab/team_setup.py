@@ -32,7 +32,7 @@ MAX_COPIES: Final = 1.05
 CONVERGENCE_TIMEOUT: Final = 60.0  # Seconds for members to connect, or to receive a new secret.
 RETURN_PERIOD: Final = 10.0  # Seconds for which the revoked machine runs before it is checked.
 _CONSENT: Final = ("--yes", "--build-cache")
-_INVITE: Final = re.compile(rf"\b{TEAM}:[a-z2-7]{{40,}}")
+_INVITE: Final = re.compile(r"\b[a-z]+:[a-z2-7]{40,}")
 
 
 def share(office: Office) -> None:
@@ -54,7 +54,7 @@ def share(office: Office) -> None:
     start_in_foreground(office, dan, is_recorded=True)
     for machine in reversed(team):  # cy starts while nobody that it knows is online.
         machine.p2pmods("restart")
-    _check_connected(office, "restarted", team)
+    check_connected(office, "restarted", team)
     for machine in (bob, cy):
         machine.run_go("clean", "-cache")
     _check_sharing(office, "restarted", team, office.public[2:], office.private[1])
@@ -63,7 +63,7 @@ def share(office: Office) -> None:
     leaked = [path for path in office.upstream.tally() if ORGANIZATION in path]
     office.record("private paths sent to the public proxy", len(leaked), 0)
     ada.p2pmods("swarm", "join", "public")
-    _check_soon(
+    check_soon(
         office, "control: the search finds ada's name once she is public", lambda: bool(_seen([ada], dan, packets))
     )
 
@@ -81,10 +81,10 @@ def revoke(office: Office) -> None:
     office.record("bob, who was online, has the new secret", bob.secret() == ada.secret() not in secrets, True)
     ada.kill_node()  # cy must get the secret from a member whose address was not in the invite.
     cy.p2pmods("restart")
-    _check_soon(office, "cy returns on the other subnet, and bob updates it", lambda: cy.secret() == ada.secret())
+    check_soon(office, "cy returns on the other subnet, and bob updates it", lambda: cy.secret() == ada.secret())
     ada.p2pmods("restart")
-    _check_connected(office, "after the revocation", team)
-    _check_builds(office, "after the revocation: private modules", team, office.private[0])
+    check_connected(office, "after the revocation", team)
+    check_builds(office, "after the revocation: private modules", team, office.private[0])
     _check_revoked(office, "eve stays online", team, secrets, office.private[0])
 
     eve.kill_node()
@@ -99,9 +99,9 @@ def revoke(office: Office) -> None:
     bob.kill_node()
     cy.p2pmods("swarm", "rotate", TEAM)
     bob.p2pmods("restart")
-    _check_soon(office, "bob returns on the LAN after a second rotation", lambda: bob.secret() == cy.secret())
-    _check_connected(office, "after the second rotation", team)
-    _check_builds(office, "after the second rotation: private modules", team, office.private[3])
+    check_soon(office, "bob returns on the LAN after a second rotation", lambda: bob.secret() == cy.secret())
+    check_connected(office, "after the second rotation", team)
+    check_builds(office, "after the second rotation: private modules", team, office.private[3])
     _check_revoked(office, "eve after the second rotation", team, secrets, office.private[3])
     refusal = dan.p2pmods("join", old_invite, *_CONSENT, check=False)
     office.record("the first invite is refused as outdated", "outdated" in refusal and dan.secret() is None, True)
@@ -135,7 +135,7 @@ def _set_up(office: Office, team: Sequence[Workstation]) -> str:
     invite = find_invite(team[0].p2pmods("init", TEAM, "--private", PRIVATE_PATTERN, *_CONSENT))
     for machine in team[1:]:
         machine.p2pmods("join", invite, *_CONSENT)
-    _check_connected(office, "fresh", team)
+    check_connected(office, "fresh", team)
     return invite
 
 
@@ -185,7 +185,7 @@ def _check_sharing(
     with ThreadPoolExecutor(len(team)) as pool:
         list(pool.map(lambda machine: _must_build(machine, second), team))
     _check_copies(office, f"{stage}: copies of public modules, all at once", second)
-    _check_builds(office, f"{stage}: private modules with the Git host down", team, private)
+    check_builds(office, f"{stage}: private modules with the Git host down", team, private)
 
 
 def _wait_for_packages(machine: Workstation) -> None:
@@ -212,23 +212,23 @@ def _check_copies(office: Office, name: str, program: Program) -> None:
     office.record(name, f"{copies:.3f}", f"at most {MAX_COPIES}", passed=copies <= MAX_COPIES)
 
 
-def _check_builds(office: Office, name: str, team: Sequence[Workstation], program: Program) -> None:
+def check_builds(office: Office, name: str, team: Sequence[Workstation], program: Program) -> None:
     builds = {machine.name: machine.build(program.directory) for machine in team}
     failures = [f"{who}: {done.stdout.strip()[-300:]}" for who, done in builds.items() if done.returncode]
     office.record(name, "; ".join(failures) or "all build", "all build")
 
 
-def _check_connected(office: Office, stage: str, team: Sequence[Workstation]) -> None:
+def check_connected(office: Office, stage: str, team: Sequence[Workstation]) -> None:
     """Check that each member is connected to all the others, and to nobody else."""
     ids = {machine.name: machine.node_id for machine in team}
-    _check_soon(
+    check_soon(
         office,
         f"{stage}: all {len(team)} members are connected",
         lambda: all(machine.teammates() == {*ids.values()} - {ids[machine.name]} for machine in team),
     )
 
 
-def _check_soon(office: Office, name: str, condition: Callable[[], bool]) -> None:
+def check_soon(office: Office, name: str, condition: Callable[[], bool]) -> None:
     try:
         result = f"after {wait_until(condition, CONVERGENCE_TIMEOUT, interval=0.5):.1f} s"
     except BenchFailed as error:
@@ -281,7 +281,7 @@ def _check_mixed(office: Office) -> None:
     """Check every kind of sharing between bob, who runs the older version, and the others. Then each side rotates."""
     ada, bob, cy, *_ = office.machines.values()
     team = [ada, bob, cy]
-    _check_connected(office, "mixed", team)
+    check_connected(office, "mixed", team)
     _download_libraries(office, team, office.private[:3])
     _must_build(ada, office.public[0])
     _wait_for_packages(ada)
@@ -292,12 +292,12 @@ def _check_mixed(office: Office) -> None:
     _must_build(bob, office.public[1])
     _wait_for_packages(bob)
     office.lab.cut_uplink()
-    _check_builds(office, "offline: public modules, new to old", [bob], office.public[0])
-    _check_builds(office, "offline: public modules, old to new", [ada, cy], office.public[1])
+    check_builds(office, "offline: public modules, new to old", [bob], office.public[0])
+    check_builds(office, "offline: public modules, old to new", [ada, cy], office.public[1])
     office.lab.restore_uplink()
     bob.run_go("clean", "-cache")
     _check_packages_reused(office, "new to old", bob, office.public[0])
-    _check_builds(office, "private modules in both directions", team, office.private[0])
+    check_builds(office, "private modules in both directions", team, office.private[0])
 
     for machine, version, program in ((ada, "new", office.private[1]), (bob, "old", office.private[2])):
         _check_rotation(office, f"the {version} version rotates", machine, team, program)
@@ -308,13 +308,13 @@ def _check_rotation(
 ) -> None:
     old = rotator.secret()
     rotator.p2pmods("swarm", "rotate", TEAM)
-    _check_soon(
+    check_soon(
         office,
         f"{stage}: all members have the new secret",
         lambda: all(machine.secret() == rotator.secret() != old for machine in team),
     )
-    _check_connected(office, stage, team)
-    _check_builds(office, f"{stage}: private modules in both directions", team, program)
+    check_connected(office, stage, team)
+    check_builds(office, f"{stage}: private modules in both directions", team, program)
 
 
 def _must_build(machine: Workstation, program: Program) -> subprocess.CompletedProcess[str]:

@@ -52,7 +52,7 @@ class Workstation(Machine):
 
     def settings(self) -> dict[str, str]:
         inherited = {name: value for name, value in self._environ.items() if not name.startswith(_EXCLUDED_PREFIXES)}
-        places = {"HOME": self.directory, "TMPDIR": self.directory / "tmp", "PYTHONPATH": self._checkout}
+        places = {"HOME": self.directory, "TMPDIR": self.directory / "tmp", "PYTHONPATH": self.checkout}
         return {**inherited, **{name: str(path) for name, path in places.items()}, "P2PMODS_LOG": "debug"}
 
     def go(self, *arguments: str) -> list[str]:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 VERBS = {
     *("Check", "Clear", "Configure", "Copy", "Create", "Diagnose", "Disable", "Enable", "Import", "Install", "Join"),
     *("Leave", "List", "Open", "Pause", "Prefetch", "Print", "Publish", "Remove", "Resume", "Revoke", "Run", "Serve"),
-    *("Add", "Restart", "Set", "Share", "Show", "Start", "Stop"),
+    *("Add", "Restart", "Set", "Share", "Show", "Start", "Stop", "Accept", "Appoint", "Change", "Make", "Replace"),
 }
 
 
@@ -77,7 +77,7 @@ def test_the_top_level_help_says_what_p2pmods_is() -> None:
 
 def test_the_help_lists_the_commands_for_a_new_user_first() -> None:
     section = help_text("p2pmods").partition("\nGet started:\n")[2].partition("\n\n")[0]
-    assert [line.split()[0] for line in section.splitlines()][:3] == ["init", "join", "status"]
+    assert [line.split()[0] for line in section.splitlines()][:3] == ["init", "team", "join"]
 
 
 def test_the_version_command_prints_the_same_as_the_flag() -> None:
@@ -130,7 +130,7 @@ def test_only_up_lists_the_node_flags(path: str) -> None:
     if path == "p2pmods up":
         assert flags <= listed
     else:
-        assert flags & listed == ({"--private"} if path == "p2pmods init" else set())  # `init` has its own.
+        assert flags & listed == ({"--private"} if path in ("p2pmods init", "p2pmods team create") else set())
         assert "`p2pmods up --help`" in " ".join(text.split())
 
 

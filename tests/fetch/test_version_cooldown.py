@@ -344,7 +344,7 @@ def make_cooldown(days: int, published: DatedUpstream) -> Cooldown:
             raise FetchFailed(str(key), FailureVerdict.NOT_FOUND, [NotFound("upstream", "not there")])
 
     return Cooldown(
-        days,
+        lambda: (days, ""),
         NoSumdb(),
         cast("Fetcher", NoFiles()),
         cast("Upstream", published),

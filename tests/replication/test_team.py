@@ -9,9 +9,9 @@ import pytest
 from p2pmods.config.values import DiskLimit
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
-from p2pmods.mesh.roster import catalogs_path
 from p2pmods.replication import replicator
 from p2pmods.replication.exchange import Exchange
+from p2pmods.team.roster import catalogs_path
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum

@@ -40,7 +40,7 @@ async def run_for_days(data: Path, source: LogSource, days: int, *, track_growth
             storage=SumdbStorage(data=data, files=files),
             source=source,
             nursery=nursery,
-            track_growth=track_growth,
+            track_growth=lambda: track_growth,
             limits=LIMITS,
         )
         await nursery.start(sumdb.run)

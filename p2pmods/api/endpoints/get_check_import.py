@@ -11,10 +11,10 @@ import trio
 from p2pmods.api.endpoints.endpoint import Endpoint
 from p2pmods.api.module_proxy_responses import NO_STORE
 from p2pmods.concurrency.request_context import offline_command
-from p2pmods.control.commands import MAX_MODULES, BadRequest, parse_body, parse_modules
+from p2pmods.control.commands import MAX_MODULES, parse_body, parse_modules
 from p2pmods.control.get_and_check import parse_file_key
 from p2pmods.control.importing import ImportJob
-from p2pmods.errors import printable
+from p2pmods.errors import BadRequest, printable
 from p2pmods.httpd.message import Response
 from p2pmods.projects.sessions import Access
 from p2pmods.upstream.proxy.client_env import parse_environ

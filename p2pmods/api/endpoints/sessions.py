@@ -14,13 +14,12 @@ from p2pmods.api.endpoints.endpoint import Endpoint, NoSuchSession
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.control.commands import (
     MAX_TOOLCHAIN_LENGTH,
-    BadRequest,
     parse_body,
     parse_modules,
     parse_private_lists,
     parse_sums,
 )
-from p2pmods.errors import UserError
+from p2pmods.errors import BadRequest, UserError
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.projects.registry import BuildSettings, Needs
 from p2pmods.store.datadir.node_leases import is_leased
@@ -128,7 +127,7 @@ class SessionEndpoints:
         files = self._find(token).stats.served_files()
         return {
             "files": files,
-            "private": sorted({path for path, *_ in files if not self._privacy.may_tell_peers(path)}),
+            "private": sorted({path for path, *_ in files if not self._privacy.counts_as_public(path)}),
         }
 
     async def _close(self, request: Request, token: str) -> SessionReport:

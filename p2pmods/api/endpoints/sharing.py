@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.api.endpoints.endpoint import Endpoint, json_response
-from p2pmods.control.commands import BadRequest, parse_body
-from p2pmods.errors import UserError
+from p2pmods.control.commands import parse_body
+from p2pmods.errors import BadRequest, UserError
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:

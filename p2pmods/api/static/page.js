@@ -608,6 +608,39 @@ function table(head, rows, none) {
   );
 }
 
+/** Render a team's members, its policy and its open invites. */
+function teamSection({ name, members, invites, membership }) {
+  const seen = ({ is_self, is_online, has_left, last_seen }) => {
+    if (is_self || has_left) return is_self ? "this machine" : "has left";
+    return is_online ? "online" : last_seen ? ago(last_seen) : "never";
+  };
+  const rows = members.map((member) => [
+    member.name ?? "–",
+    el("code", member.node_id.slice(0, 8)),
+    member.role,
+    seen(member),
+    member.version ?? "–",
+    ...(membership ? [member.has_policy ? "current" : "outdated"] : []),
+  ]);
+  const head = ["Member", "ID", "Role", "Last seen", "Version", ...(membership ? ["Policy"] : [])];
+  const policy = membership?.policy;
+  const settings = policy && [
+    count(policy.rules, "rule"),
+    policy.cooldown ? `a cooldown of ${count(policy.cooldown, "day")}` : "no cooldown",
+    policy.private ? `the private paths ${policy.private.replaceAll(",", ", ")}` : "no private paths",
+  ];
+  const open = invites.map(({ label, expires }) =>
+    label ? `the CI value ${label}` : `an invite that expires in ${duration(expires - Date.now() / 1000)}`,
+  );
+  return el(
+    "section",
+    el("h2", `Team ${name}`),
+    table(head, rows, "This machine has not joined the team yet."),
+    policy ? el("p.soft", `The policy, set by ${policy.author}, has ${settings.join(", ")}.`) : null,
+    open.length ? el("p.soft", `Open invites: ${open.join("; ")}.`) : null,
+  );
+}
+
 const PEER_STATES = { alive: "online", leaf: "online", linked: "online", suspect: "unresponsive", dead: "offline" };
 
 const PANELS = {
@@ -677,12 +710,13 @@ async function refresh() {
   measure();
   const elapsed = measuredAt - startedAt;
   const commands = live.commands.filter((item) => item.compiled || item.missing.length).map((item) => item.running);
-  const swarms = live.swarms.map(({ name, members }) => [name, members > 0]);
+  const swarms = live.swarms.map(({ name, members, membership }) => [name, members, membership]);
   const inputs = JSON.stringify([swarms, live.mesh.state, live.upstream.state, commands]);
   if (measuredAt >= (inputs === statusInputs ? nextStatusAt : earliestStatusAt)) {
     statusInputs = inputs;
     status = await get("status");
     drawProjects(await get("projects"));
+    $("teams").replaceChildren(...(await get("teams")).teams.map(teamSection));
     const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
     earliestStatusAt = performance.now() + (performance.now() - measuredAt) * LOAD_DIVISOR;
     nextStatusAt = Math.max(earliestStatusAt, performance.now() + interval);

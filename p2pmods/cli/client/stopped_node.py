@@ -19,21 +19,23 @@ from p2pmods.cli.client.settings_and_store import load_settings, opened_store
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.broken_files import read_or_tolerate
-from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
 from p2pmods.config.privacy import Privacy
+from p2pmods.config.team_document import read_documents
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
 from p2pmods.control.store_commands import StoreCommands
-from p2pmods.errors import P2pmodsError, UserError, leaf_exceptions
+from p2pmods.errors import UserError, leaf_exceptions
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
+from p2pmods.policy.rule_reloading import TeamRestrictions
 from p2pmods.policy.rules import Rules
 from p2pmods.projects.limits import ProjectLimits
 from p2pmods.projects.registry import Projects
 from p2pmods.projects.reports import ProjectReports
-from p2pmods.protocol.identity.key import node_id
-from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
+from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.store.module_cache import ModuleCache
+from p2pmods.system.state_files import BrokenFile
 from p2pmods.trust.manifest import Signers
 
 if TYPE_CHECKING:
@@ -82,19 +84,16 @@ class StoppedNode(TypedClient):
 
 
 def local_files_in(store: Store, config: Config | None) -> LocalFiles:
-    """Put the rules and signers of `config` into effect in `store`, and return the view that a node would have."""
+    """Put the rules and signers of `config` and its teams into effect in `store`, and return a node's view."""
     if config is None:
         return LocalFiles(store, None)
-    rules = Rules(config.deny, config.allow)
+    teams = TeamRestrictions()
+    with suppress(BrokenFile):  # A node would not be in the teams either.
+        teams = TeamRestrictions.of(read_documents(config.data, read_memberships(config).all_teams).values())
+    rules, node = Rules(config.deny, config.allow, teams.rules), saved_node_id(store.data) or ""
     store.set_rules(lambda: rules)
-    store.set_trusted_signers(Signers(frozenset(config.signers), config.need, _saved_node_id(store.data) or ""))
+    store.set_trusted_signers(Signers(frozenset(config.signers), config.need, node, lambda: teams.removed))
     return LocalFiles(store, ModuleCache(config.module_cache) if config.module_cache else None)
-
-
-def _saved_node_id(data: Path) -> str | None:
-    with suppress(P2pmodsError):
-        return node_id(load_or_create(data, b"")) if (data / FILE_NAME).is_file() else None
-    return None
 
 
 @dataclass(frozen=True)
@@ -135,5 +134,5 @@ class _DirectoryState:
 
     def _status(self, config: Config | None, commands: StoreCommands) -> StatusReport:
         report = commands.store_status(None if config is None else limit_in_bytes(config.disk_limit, self.data))
-        report["node_id"] = _saved_node_id(self.data)
+        report["node_id"] = saved_node_id(self.data)
         return report

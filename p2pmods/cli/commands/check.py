@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,9 +41,10 @@ from p2pmods.store.pinned import pinned_path
 from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.config import Config
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.reports.cli_json_output import CheckReport
@@ -100,9 +101,11 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         raise no_project_error(directory)
     data_dir = data_directory(data)
     used = (module.path for module, _ in files.read().sums.modules)
-    for warning in rule_warnings(load_settings({"data": str(data_dir)}, show_notices=False), used):
+    config = load_settings({"data": str(data_dir)}, show_notices=False)
+    for warning in rule_warnings(config, used):
         warn(str(warning))
-    verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
+    with _team_policy(config):
+        verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
     record_use(directory, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
@@ -125,6 +128,26 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         for line in format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders)):
             echo(line)
     return EXIT_READY if verdict.builds else EXIT_NOT_READY
+
+
+@contextmanager
+def _team_policy(config: Config) -> Iterator[None]:
+    """In a CI job, run a node during the block. Raises UserError unless it gets the team's current policy."""
+    if (ticket := config.swarm.ticket) is None or not ticket.label:
+        yield
+        return
+    from p2pmods.cli.client.node_lease import leased_node
+
+    with leased_node({"data": str(config.data)}) as node:
+        name = config.swarm.name
+        found = next((item.get("membership") for item in node.get("swarms")["swarms"] if item["name"] == name), None)
+        if found is None or not found["is_current"] or found["state"] != "ci" or found["policy_problem"]:
+            cause = found and (found["refusal"] or found["policy_problem"])
+            raise UserError(
+                f"cannot get the policy of team {name}: {printable(cause or 'no member is reachable', 300)}",
+                hint="check the value of P2PMODS_SWARM, and that a member is online at one of its addresses",
+            )
+        yield
 
 
 def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:

@@ -13,14 +13,16 @@ from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
 from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
 from p2pmods.config.settings import SETTINGS
+from p2pmods.config.team_document import read_documents
 from p2pmods.errors import P2pmodsError, UserError, printable
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.cli.service.settings import ServiceSettings
     from p2pmods.config import Config
+    from p2pmods.policy.rules import Rule
     from p2pmods.reports.status import ConfigReport
 
 
@@ -28,7 +30,8 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     """Print all settings as a table, or as JSON of the form {key: {value, origin}}. Secrets are hidden.
 
     On the service's data directory, these are the settings of the service's node. In the table, `swarm` lists every
-    swarm that the node is a member of. JSON has that list under `swarms`, and the setting alone under `swarm`.
+    swarm that the node is a member of. JSON has that list under `swarms`, and the setting alone under `swarm`. It has
+    a setting from a team's policy under `TEAM.KEY`.
     """
     data = data_directory_from_flags(flags)
     service = settings_for(data)
@@ -38,9 +41,12 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     for problem in (restart_problem(running), *problems):
         if problem and problem not in config.notices:
             warn(str(problem))
+    teams = _team_settings(config)
     if as_json:
         names, origins = [text.partition(":")[0] for text, _ in swarms], [origin for _, origin in swarms]
-        echo_json({**settings, "swarms": {"value": ",".join(names), "origin": ", ".join(dict.fromkeys(origins))}})
+        joined = {"swarms": {"value": ",".join(names), "origin": ", ".join(dict.fromkeys(origins))}}
+        added = {f"{team}.{key}": {"value": value, "origin": origin} for team, key, value, origin, _ in teams}
+        echo_json({**settings, **joined, **added})
         return
     values = {key: [(entry["value"], entry["origin"])] for key, entry in settings.items()}
     values["swarm"] = swarms or [("none", FILE_NAME)]
@@ -57,9 +63,34 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     rows = []
     for key, entries in values.items():
         rows.append((key, ", ".join(f"{printable(value, 1000) or '-'} ({origin})" for value, origin in entries)))
-        rows += [("", f"{rule.number}. {rule}{rule.reason and ': '}{rule.reason}") for rule in rules.get(key, ())]
+        rows += _rule_rows(rules.get(key, ()))
+        rows += [
+            row
+            for _, name, value, origin, listed in teams
+            if name == key
+            for row in (("", f"and {value} ({origin})"), *_rule_rows(listed))
+        ]
     for line in table(rows):
         echo(printable(line, 2000))
+
+
+def _rule_rows(rules: Sequence[Rule]) -> list[tuple[str, str]]:
+    return [("", f"{rule.number}. {rule}{rule.reason and ': '}{rule.reason}") for rule in rules]
+
+
+def _team_settings(config: Config) -> list[tuple[str, str, str, str, Sequence[Rule]]]:
+    """Return what the teams' policies add: the team, the setting, its value, its source and its rules."""
+    found: list[tuple[str, str, str, str, Sequence[Rule]]] = []
+    with suppress(UserError):  # `_swarms` warns of it.
+        for saved in read_documents(config.data, read_memberships(config).all_teams).values():
+            policy = saved.policy
+            values = {"private": str(policy.private), "cooldown": f"{policy.cooldown}d" if policy.cooldown else ""}
+            rules = {"deny": policy.deny, "allow": policy.allow}
+            values |= {key: plural(len(items), "rule") for key, items in rules.items() if items}
+            found += [
+                (saved.name, key, text, saved.source, rules.get(key, ())) for key, text in values.items() if text
+            ]
+    return found
 
 
 def _running_config(data: Path) -> tuple[ConfigReport, list[str], list[str]]:

@@ -26,6 +26,7 @@ from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands.projects import record_use
 from p2pmods.cli.commands.setup import setup_warnings
+from p2pmods.cli.commands.team import print_invite
 from p2pmods.cli.go import editor
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.goproxy import Mode, node_url
@@ -33,14 +34,16 @@ from p2pmods.cli.init_plan import make_plan, plan_go_settings, with_answer
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.lifecycle import start_service
-from p2pmods.cli.team_plan import exposure_lines
-from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_messages, table, warn
+from p2pmods.cli.team_plan import exposure_lines, require_valid_ticket
+from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
+from p2pmods.control.team_health import membership_problems
 from p2pmods.control.verdict import PUBLIC, go_report
-from p2pmods.errors import UsageError, UserError, printable, printable_problem
+from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.node.swarm_runner import has_custom_sumdb
 from p2pmods.problems import HINT, Code
 from p2pmods.store.datadir.lifecycle import delete, is_locked
@@ -54,6 +57,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.init_plan import Plan, Request, TeamChange
     from p2pmods.config import Config
     from p2pmods.reports.mesh import InviteReport, SwarmReport
+    from p2pmods.reports.team import IssuedInvite
 
 TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.
@@ -71,8 +75,7 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         _print_steps(steps)
     if plan.team is not None and not plan.team.offered and (steps or skip_confirmation or request.private):
         _print_lines(exposure_lines(plan.service.config, plan.team.wanted))
-    if steps and not skip_confirmation:
-        _confirm()
+    require_yes(skip=skip_confirmation or not steps)
     if may_ask:
         plan = _ask_about_build_cache(_ask_about_private_modules(plan))
     if steps := plan.steps():
@@ -87,6 +90,7 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         warnings += _change_swarms(plan, rollback) if is_old_node else []
         config = load_settings(request.flags, show_notices=False)  # The node may have moved to a free port.
         invite = None if plan.team is None else _connect_to_team(started.node, plan.team, request)
+        issued = _found_team(started.node, plan)
         warnings += _change_go_settings(plan, config, rollback)
         node = _check_node(config)
         swarms = node.get("swarms")["swarms"]
@@ -100,7 +104,14 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
     for line in table(_result_rows(plan, node, swarms), indent="  "):
         echo(line)
     print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*started.hints, *_hints(plan, swarms)))])
-    if invite is not None and request.name is not None:
+    if issued is not None:
+        echo("\nThis is the team's recovery code, which appoints administrators. It is not stored, so keep it safe:")
+        print(f"{request.recovery_code}\n")
+        print_invite(issued)
+    elif invite is not None and request.name is not None and invite.team_id:
+        echo(f"hint: an administrator can invite teammates with `{suggest('team invite')}`")
+    elif invite is not None and request.name is not None:
+        echo(f"hint: for invites that expire, removal by name and one policy, use `{suggest('team create NAME')}`")
         echo("\nRun this on each teammate's machine. Anyone who has the invite can join, so keep it secret:")
         print(f"p2pmods join {format_invite(invite)}", flush=True)  # Never wrap the invite.
 
@@ -113,16 +124,6 @@ def _print_lines(lines: list[str]) -> None:
     for line in lines:
         echo(line)
     sys.stdout.flush()  # Questions go to standard error.
-
-
-def _confirm() -> None:
-    """Ask whether to go ahead. Raises UserError."""
-    if not sys.stdin.isatty():
-        raise UsageError(
-            f"nothing was changed: cannot ask for confirmation without a terminal{HINT}add --yes to the command"
-        )
-    if not confirm("Continue?"):
-        raise UserError("canceled: nothing was changed")
 
 
 def _ask_about_private_modules(plan: Plan) -> Plan:
@@ -234,12 +235,27 @@ def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> P
         cause, advice, _ = printable_problem(response["problem"] or "the node did not join it")
         raise UserError(f"cannot connect to team {name}: {cause}", hint=advice or f"run `{suggest('doctor')}`")
     report = _wait_for_teammates(node, name, 0 if request.invite is None else TEAMMATE_TIMEOUT)
-    if (problem := _rejection(report)) is not None and team.current is None:
+    if "membership" in report:
+        if request.invite is not None:
+            require_valid_ticket(name, report["membership"])
+    elif team.wanted.team_id:
+        raise UserError(f"the running node is too old for team {name}", hint=f"run `{suggest('restart')}`")
+    elif (problem := _rejection(report)) is not None and team.current is None:
         raise UserError(
             f"cannot join team {name}: {problem}{HINT}ask a teammate for a new invite, which "
             f"`p2pmods swarm invite {name}` prints"
         )
     return PrivateSwarm.from_json(saved)
+
+
+def _found_team(node: RunningNode, plan: Plan) -> IssuedInvite | None:
+    """Create the document of a new team that has an administrator, and return its first invite."""
+    if plan.team is None or plan.team.current is not None or not plan.request.recovery_code:
+        return None
+    route = f"teams/{plan.team.wanted.name}"
+    node.post(route, {"action": "create", "code": plan.request.recovery_code})
+    issued: IssuedInvite = node.post(route, {"action": "invite", "lifetime": DEFAULT_LIFETIME})
+    return issued
 
 
 def _rejection(team: SwarmReport) -> str | None:
@@ -263,7 +279,8 @@ def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmRe
             raise UserError(f"the node is not connected to team {name}{HINT}read the log with `{suggest('logs')}`")
         if report["members"] > members:
             members, deadline = report["members"], min(latest, time.monotonic() + SETTLE_DELAY)
-        if time.monotonic() >= deadline or report.get("is_secret_stale"):
+        is_refused = "membership" in report and report["membership"]["state"] == "refused"
+        if time.monotonic() >= deadline or report.get("is_secret_stale") or is_refused:
             return report
         time.sleep(POLL_INTERVAL)
 
@@ -329,7 +346,8 @@ def _teammates_text(swarm: SwarmReport) -> str:
     if swarm.get("is_secret_stale"):
         return "but this node did not get its new secret (ask a teammate for a new invite)"
     if not swarm["members"]:
-        return "no teammate is online yet"
+        is_pending = "membership" in swarm and swarm["membership"]["state"] == "pending"
+        return "not joined yet, because no teammate has answered" if is_pending else "no teammate is online yet"
     names = sorted(printable(name) for node in swarm.get("nodes", []) if (name := node["name"]))
     listed = f" ({', '.join(names[:MAX_NAMED])}{', …' * (len(names) > MAX_NAMED)})" if names else ""
     return f"{plural(swarm['members'], 'teammate')} online{listed}"
@@ -338,7 +356,10 @@ def _teammates_text(swarm: SwarmReport) -> str:
 def _hints(plan: Plan, swarms: list[SwarmReport]) -> Iterator[str]:
     if plan.team is not None and plan.request.invite is not None:
         name = plan.team.wanted.name
-        if not any(swarm["members"] for swarm in swarms if swarm["name"] == name):
+        report = next(swarm for swarm in swarms if swarm["name"] == name)
+        if "membership" in report:
+            yield from (item.hint for item in membership_problems(name, report["membership"]))
+        elif not report["members"]:
             yield (
                 f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`, "
                 "or ask one for a new invite"

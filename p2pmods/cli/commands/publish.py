@@ -73,7 +73,7 @@ def _print_result(report: PublishReport) -> None:
     elif not report["public"]:
         warn(
             "other machines cannot download it, because no team shares this module path"
-            f"\nhint: run `{suggest('swarm create NAME')}` to create a team that shares your GOPRIVATE modules"
+            f"\nhint: run `{suggest('team create NAME')}` to create a team that shares your GOPRIVATE modules"
         )
 
 

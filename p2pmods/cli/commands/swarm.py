@@ -16,14 +16,15 @@ from urllib.parse import quote
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.commands import team
 from p2pmods.cli.go.editor import ADDED_FILE, Stage, apply, read_added, read_state
 from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
 from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.lifecycle import follow_strict_mode
-from p2pmods.cli.team_plan import exposure_lines, team_to_create, team_to_join
-from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, table
+from p2pmods.cli.team_plan import exposure_lines, require_valid_ticket, team_to_create, team_to_join
+from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, require_yes, table
 from p2pmods.config.broken_files import is_tolerated, read_or_tolerate
 from p2pmods.config.joined_swarms import (
     FILE_NAME,
@@ -37,6 +38,7 @@ from p2pmods.config.machine_labels import node_label, read_names
 from p2pmods.config.setup_record import strict_token
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
 from p2pmods.config.values import parse_peers
+from p2pmods.control.team_health import access_problem
 from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.gocmd.settings import GoSettings
@@ -73,7 +75,18 @@ def create(name: str, data: Path | None, private: str | None) -> None:
     _print_shared_patterns(directory, swarm, [*notes, *joined.notes])
     if private is not None:
         _update_go_settings(directory)
-    _print_invite(directory, replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
+    if swarm.team_id:
+        invite(name, data)
+    else:
+        _print_invite(directory, replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
+
+
+def update_patterns(directory: Path, swarm: PrivateSwarm, *, skip_confirmation: bool) -> None:
+    """Save a team whose private patterns have changed, and make Go's settings follow."""
+    _print_shared_patterns(directory, swarm, [])
+    require_yes(skip=skip_confirmation)
+    print_messages(_join(directory, swarm).notes)
+    _update_go_settings(directory)
 
 
 def _print_invite(directory: Path, swarm: PrivateSwarm) -> None:
@@ -86,6 +99,9 @@ def _print_invite(directory: Path, swarm: PrivateSwarm) -> None:
 def invite(name: str, data: Path | None) -> None:
     """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
     swarm, problem = _require_team(data_directory(data), name)
+    if swarm.team_id:
+        team.invite(name, data, None, None, ())
+        return
     print_messages(filter(None, [problem]))
     _print_invite(data_directory(data), swarm)
 
@@ -128,14 +144,12 @@ def _not_connected_message(problem: str | None, node: object) -> str | None:
 def rotate(name: str, data: Path | None, without: Sequence[str] | str | None, *, online_only: bool = False) -> None:
     """Change a team's secret, send it to the online teammates, list the offline ones and print the new invite.
 
-    `without` has prefixes of the node IDs of the teammates who must not get the new secret. If `online_only` is set,
+    `without` has the names or IDs of the teammates who must not get the new secret. If `online_only` is set,
     the offline teammates do not get it either.
     """
     prefixes = [prefix.strip().lower() for prefix in ([without] if isinstance(without, str) else without or ())]
     if not all(prefixes):
-        raise UsageError(
-            f"--without is empty\nhint: pass a node ID or a prefix of one, as shown by `{suggest('swarm list')}`"
-        )
+        raise UsageError(f"--without is empty\nhint: pass a name or a node ID, as shown by `{suggest('swarm list')}`")
     directory = data_directory(data)
     with connect_to_node(directory) as node:
         if not isinstance(node, RunningNode):
@@ -186,16 +200,20 @@ def join(invite_text: str, data: Path | None) -> None:
     swarm = team_to_join(directory, invite_text)
     old = read_joined_swarms(directory).get(swarm.name)
     joined = _join(directory, swarm)
-    members = 0 if joined.problem else _wait_for_members(directory, swarm.name)
-    if members is None:
+    try:
+        report = _wait_for_members(directory, swarm.name, 0 if joined.problem else JOIN_TIMEOUT)
+    except UserError:
         if old is None:
             with connect_to_node(directory) as node:
                 node.delete(f"swarms/{swarm.name}")
-        raise UserError(
-            f"cannot join team {swarm.name}: the invite has expired because the team's secret was rotated\n"
-            f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {swarm.name}` prints"
-        )
-    if joined.problem is not None:
+        raise
+    members = 0 if report is None else report["members"]
+    if report and "membership" in report and (pending := access_problem(swarm.name, report["membership"])):
+        advice = pending.hint
+        print_messages([f"Saved the invite to team {swarm.name}.", *filter(None, [joined.problem])])
+        if load_settings({"data": str(directory)}, show_notices=False).sumdb is None:
+            advice = "turn on the checksum database; until then, this node cannot join, and no policy will arrive"
+    elif joined.problem is not None:
         advice = ""
         print_messages([f"Joined team {swarm.name}.", joined.problem])
     elif members:
@@ -298,25 +316,29 @@ def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
     with connect_to_node(directory) as node:
         if swarm.patterns and "patterns" not in node.get("swarms"):
             raise NodeTooOld
+        if swarm.team_id:
+            node.get("teams")  # An older node would take the ticket's placeholder for a secret.
         response = node.post("swarms", swarm.to_json())
     return _JoinResult(
         response["addresses"], _not_connected_message(response["problem"], node), response.get("notes", [])
     )
 
 
-def _wait_for_members(directory: Path, name: str) -> int | None:
-    """Wait for a teammate to connect and return how many are connected, or 0 after JOIN_TIMEOUT.
-
-    Return None if a teammate has refused the node because its secret is stale.
-    """
-    deadline = time.monotonic() + JOIN_TIMEOUT
+def _wait_for_members(directory: Path, name: str, timeout: float) -> SwarmReport | None:
+    """Wait for a teammate to connect, and return the team's report. Raises UserError if the invite is not valid."""
+    deadline = time.monotonic() + timeout
     while True:
-        team = next((entry for entry in _swarm_reports(directory) if entry["name"] == name), None)
-        if team is not None and team.get("is_secret_stale"):
-            return None
-        members = 0 if team is None else team["members"]
-        if members or time.monotonic() > deadline:
-            return int(members)
+        report = next((entry for entry in _swarm_reports(directory) if entry["name"] == name), None)
+        is_over = time.monotonic() >= deadline or bool(report and report["members"])
+        if report and report.get("is_secret_stale"):
+            raise UserError(
+                f"cannot join team {name}: the invite has expired because the team's secret was rotated\n"
+                f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {name}` prints"
+            )
+        if report and "membership" in report and (is_over or report["membership"]["state"] == "refused"):
+            require_valid_ticket(name, report["membership"])
+        if is_over:
+            return report
         time.sleep(0.1)
 
 

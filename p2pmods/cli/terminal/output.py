@@ -12,7 +12,7 @@ import time
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from p2pmods.errors import printable_problem
+from p2pmods.errors import UsageError, UserError, printable_problem
 from p2pmods.problems import Problem
 from p2pmods.suggested_commands import suggest
 from p2pmods.util.redact import redact_urls
@@ -106,6 +106,17 @@ def confirm(question: str, *, default: bool = False) -> bool:
     print(f"{question} {'[Y/n]' if default else '[y/N]'} ", end="", file=sys.stderr, flush=True)
     line = sys.stdin.readline()
     return line.strip().lower() in ("y", "yes") or (default and line.isspace())
+
+
+def require_yes(*, skip: bool) -> None:
+    """Ask whether to go ahead, unless `skip` is set. Raises UserError."""
+    sys.stdout.flush()
+    if not skip and not sys.stdin.isatty():
+        raise UsageError(
+            "nothing was changed: cannot ask for confirmation without a terminal", hint="add --yes to the command"
+        )
+    if not skip and not confirm("Continue?"):
+        raise UserError("canceled: nothing was changed")
 
 
 def terminal_width(stream: TextIO) -> int | None:

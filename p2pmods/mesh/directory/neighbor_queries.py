@@ -191,5 +191,6 @@ class TeamManifests:
         except (InvalidPath, InvalidVersion):
             return
         conflict = module, notice.first, notice.second
-        if self._policy.is_team_module(module.path) and await self._peer_files.handle_conflict(call.peer, *conflict):
+        is_credible = self._policy.is_team_module(module.path) and self._policy.may_sign(call.peer)
+        if is_credible and await self._peer_files.handle_conflict(call.peer, *conflict):
             await self.report_conflict(*conflict)

@@ -9,8 +9,8 @@ import attrs
 import structlog
 
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
+from p2pmods.protocol.membership.messages import check_node_id
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, decode_part, encode_part, part
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
@@ -27,18 +27,11 @@ _TAG: Final = re.compile(r"[a-z0-9]{1,64}")
 log = structlog.get_logger()
 
 
-def _check_id(_: object, __: object, node_id: str) -> None:
-    try:
-        public_key_from_id(node_id)
-    except MalformedData as error:
-        raise ValueError(error.reason) from error
-
-
 @part
 class KnownPeer:
     """A node of the swarm and its last known addresses."""
 
-    node_id: str = attrs.field(validator=_check_id)
+    node_id: str = attrs.field(validator=check_node_id)
     endpoints: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ENDPOINTS))
 
 

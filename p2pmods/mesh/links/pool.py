@@ -21,6 +21,7 @@ from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
 from p2pmods.mesh.links.tls_sockets import (
+    ENTRANCE_ALPN,
     FORMER_SECRET_ALPN,
     READ_SIZE,
     SecureSocket,
@@ -54,6 +55,7 @@ log = structlog.get_logger()
 MAX_OUTDATED: Final = 1000
 _MAX_RETRIES: Final = 4  # attempts at a request whose link closes before the peer handles it
 STALE_SECRET_REASON: Final = "the team's secret was rotated, so this node is not in this swarm anymore"  # noqa: S105
+UNWELCOME_REASON: Final = "it is not known to be a member of the team"
 
 
 @dataclass(slots=True)
@@ -77,8 +79,8 @@ class Links:
     `on_linked` is called for every new link, whichever side dialed, and `on_unlinked` when the last link to a node
     has ended.
 
-    A team's port also serves its former secrets, each in a separate pool (see `for_former_secret`). A dialer names
-    its secret by sending the swarm's discovery tag as the TLS server name.
+    A team's port also serves its former secrets or its entrance, each in a separate pool (see `for_former_secret` and
+    `for_entrance`). A dialer chooses the pool by sending the swarm's discovery tag as the TLS server name.
     """
 
     def __init__(
@@ -104,8 +106,8 @@ class Links:
         self._key, self._directory = key, directory
         self._contexts = tls_contexts(swarm, key, directory)
         self._server_name = None if swarm == PUBLIC else swarm.discovery_tag
-        # The running pools that get the connections for the team's former secrets, by discovery tag.
-        self.former_pools: dict[str, Links] = {}
+        # The running pools that get the connections for the team's former secrets or its entrance, by discovery tag.
+        self.side_pools: dict[str, Links] = {}
         # Whether a teammate has refused this node because the team has replaced the secret.
         self.is_secret_stale = False
         # Called with a peer's ID and IP address when a link to it opens, and again when it ends.
@@ -128,6 +130,8 @@ class Links:
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
         self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that refused a message as unknown
         self._is_allowed: Callable[[str], bool] = lambda _node_id: True  # decides which nodes may have links
+        # Whether the team's document lets a node have a link. Call `close_unwelcome` when the answer changes.
+        self.is_welcome: Callable[[str], bool] = lambda _node_id: True
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
         # Whether failure detection reports a peer as alive. Its link then needs only rare pings.
@@ -294,6 +298,12 @@ class Links:
             if link.peer not in nodes:
                 link.end(reason)
 
+    def close_unwelcome(self) -> None:
+        """Close the links to the nodes that fail `is_welcome`."""
+        for link in self.table:
+            if link.is_secure and not self.is_welcome(link.peer):
+                link.end(UNWELCOME_REASON)
+
     def stop_listening(self) -> None:
         """Open no more links, because the pool for a newer secret takes over. Open links are not affected."""
         self._listening.cancel()
@@ -303,9 +313,22 @@ class Links:
     ) -> Links:
         """Return a new pool for a former secret of this team, without listeners or handlers. Raise OSError.
 
-        It has links only to the nodes for which `is_allowed` is true. Add it to `former_pools` while it runs.
+        It has links only to the nodes for which `is_allowed` is true. Add it to `side_pools` while it runs.
         """
-        pool = Links(
+        pool = self._side_pool(swarm, on_linked)
+        pool._contexts.server.set_alpn_protocols([FORMER_SECRET_ALPN])
+        pool._is_allowed = is_allowed
+        return pool
+
+    def for_entrance(self, swarm: Swarm) -> Links:
+        """Like `for_former_secret`, for the team's entrance, which accepts any node."""
+        pool = self._side_pool(swarm, lambda _node_id: None)
+        for context in (pool._contexts.server, pool._contexts.client):
+            context.set_alpn_protocols([ENTRANCE_ALPN])
+        return pool
+
+    def _side_pool(self, swarm: Swarm, on_linked: Callable[[str], None]) -> Links:
+        return Links(
             swarm,
             self._key,
             listeners=(),
@@ -314,9 +337,6 @@ class Links:
             limits=self.limits,
             on_linked=on_linked,
         )
-        pool._contexts.server.set_alpn_protocols([FORMER_SECRET_ALPN])
-        pool._is_allowed = is_allowed
-        return pool
 
     async def drain(self, reason: str) -> None:
         """Stop opening links and accepting requests, and return when the requests in flight have finished."""
@@ -348,17 +368,19 @@ class Links:
     # Interface for links (LinkOwner)
 
     async def divert(self, link: Link) -> None:
-        if not self.former_pools:
+        if not self.side_pools:
             return
         hello = await link.socket.peek()  # The tag only selects the pool, whose own handshake authenticates the peer.
-        for tag, pool in self.former_pools.items():
+        for tag, pool in self.side_pools.items():
             if tag.encode() in hello and pool._nursery is not None:
                 pool._on_accepted(link.socket.detach(), link.host)
-                raise PeerError(link.host, "it uses a former secret")
+                raise PeerError(link.host, "it is for another pool")
 
     def admit(self, link: Link) -> None:
         if not self._is_allowed(link.peer):
             raise PeerError(link.peer, "the team's secret was rotated")
+        if not self.is_welcome(link.peer):
+            raise PeerError(link.peer, OtherSecret(UNWELCOME_REASON))
         # During a rotation, a link to the peer's pool for a former secret must not replace the one to its old mesh.
         if link.is_dialer and _is_former(link) and self.is_linked(link.peer):
             raise PeerError(link.peer, "duplicate connection")

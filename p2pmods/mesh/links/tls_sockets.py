@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 ALPN: Final = "p2pmods/1"
 # The same protocol. A server selects this name to tell the client that the team has replaced the link's secret.
 FORMER_SECRET_ALPN: Final = "p2pmods-former/1"  # noqa: S105 - a protocol name
+# The same framing, on a link to a team's entrance, which needs no secret and carries only the team's document.
+ENTRANCE_ALPN: Final = "p2pmods-team/1"
 _PEEK_SIZE: Final = 2048  # bytes of a TLS ClientHello that are searched for the server name
 _PREFIX: Final = ".link-"
 _SUFFIX: Final = ".pem"
@@ -81,7 +83,7 @@ def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str, alpn
 
 def peer_node_id(tls: ssl.SSLObject, address: str) -> str:
     """Return the peer's node ID after the handshake. Raise PeerError, naming `address`, if it is not a valid peer."""
-    if tls.selected_alpn_protocol() not in (ALPN, FORMER_SECRET_ALPN):
+    if tls.selected_alpn_protocol() not in (ALPN, FORMER_SECRET_ALPN, ENTRANCE_ALPN):
         raise PeerError(address, "it is in this swarm but uses an incompatible protocol")
     try:
         return node_id_from_certificate(tls.getpeercert(binary_form=True) or b"")

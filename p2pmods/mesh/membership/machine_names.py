@@ -35,6 +35,11 @@ STARTUP_DELAY: Final = 60.0  # seconds after the start during which no link is o
 log = structlog.get_logger()
 
 
+def own_name(setting: str | None) -> str:
+    """Return this machine's name, given the `name` setting."""
+    return name_from_hostname(socket.gethostname()) if setting is None else setting
+
+
 class MachineNames:
     """The names of this machine and its peers. All meshes of a node share one instance."""
 
@@ -50,7 +55,7 @@ class MachineNames:
     @property
     def own_name(self) -> str:
         """This machine's name, or "" if it has none."""
-        return name_from_hostname(socket.gethostname()) if self._setting is None else self._setting
+        return own_name(self._setting)
 
     def learn(self, node: str, identity: Identify) -> None:
         """Record a node's version and name. If it withholds its name, keep the one that it sent in another swarm."""
@@ -72,6 +77,10 @@ class MachineNames:
     def knows(self, node: str) -> bool:
         """Return whether `node` has ever sent a name, or has identified itself without one during this run."""
         return node in self._names or node in self._versions
+
+    def of(self, node: str) -> str:
+        """Return the name that the node has sent, or ""."""
+        return self._names.get(node, "")
 
     def version(self, node: str) -> str | None:
         """Return the node's p2pmods version, or None if it has not sent it."""

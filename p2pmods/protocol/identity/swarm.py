@@ -59,5 +59,13 @@ class Swarm:
         return hmac.digest(self.naming_key, name.encode(), hashlib.sha256)[:OBJECT_KEY_SIZE]
 
 
+def entrance(name: str, team_id: bytes) -> Swarm:
+    """Return the swarm in which the nodes of a team with an administrator meet, whatever secret they have.
+
+    Anyone who has seen one of the team's invites can join it, so it only authenticates node keys.
+    """
+    return Swarm(name, hashlib.sha256(b"p2pmods entrance v1" + team_id).digest())
+
+
 # The public swarm. Its secret is well known, so it provides encryption and a stable name but no trust.
 PUBLIC: Final = Swarm(PUBLIC_NAME, hashlib.sha256(b"p2pmods public swarm v1").digest())

@@ -197,7 +197,8 @@ MAX_FORMER_SECRETS: Final = 8  # rotations that a member can miss and still catc
 MAX_ABSENCE: Final = (1 << 32) - 1  # seconds
 
 
-def _check_node_id(_: object, __: object, node_id: str) -> None:
+def check_node_id(_: object, __: object, node_id: str) -> None:
+    """Validate a field that holds a node ID."""
     try:
         public_key_from_id(node_id)
     except MalformedData as error:
@@ -208,10 +209,10 @@ def _check_node_id(_: object, __: object, node_id: str) -> None:
 class RosterEntry:
     """A member of a team. `name` may be empty. `absence` is the seconds since it was last seen, or 0 if it is online.
 
-    Times are relative because clocks differ.
+    Times are relative because clocks differ. In RosterContents, MAX_ABSENCE means that it has left the team.
     """
 
-    node_id: str = attrs.field(validator=_check_node_id)
+    node_id: str = attrs.field(validator=check_node_id)
     name: bytes = attrs.field(validator=at_most(MAX_NAME_SIZE))
     absence: int = attrs.field(validator=between(0, MAX_ABSENCE))
 
@@ -238,7 +239,7 @@ class Rotate:
 
     secret: bytes = attrs.field(validator=size(SECRET_SIZE), repr=False)
     members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
-    revoked: tuple[str, ...] = attrs.field(validator=each(MAX_REVOKED, _check_node_id))
+    revoked: tuple[str, ...] = attrs.field(validator=each(MAX_REVOKED, check_node_id))
     allows_catch_up: bool
     addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
 
@@ -255,3 +256,8 @@ class CatchUp:
     )
     members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
     addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+
+
+@message(37)
+class Leaving:
+    """Request: the sender is leaving a team that has no administrator. The response is an empty RosterContents."""

@@ -29,7 +29,7 @@ from p2pmods.protocol.replication.needs import MAX_NEEDS, set_digest
 from p2pmods.protocol.wire.codec import encode_part, evolve
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -166,12 +166,17 @@ class Catalogs:
         for node in members:
             self._replace(node, members, known)
 
-    def expire(self, *, now: float) -> None:
-        """Forget the catalogs that are too old."""
-        members = {node: item for node, item in self.members.items() if now - CATALOG_TTL < item.announcement.serial}
+    def expire(self, is_member: Callable[[str], bool] = lambda _node: True, *, now: float) -> None:
+        """Forget the catalogs that are too old, and those of the nodes that are not in the team anymore."""
+        members = {
+            node: item
+            for node, item in self.members.items()
+            if now - CATALOG_TTL < item.announcement.serial and is_member(node)
+        }
         if len(members) < len(self.members):
             self.members, self.sets = members, _sets_of(members, self.sets)
             self._changed_at = {node: self._changed_at[node] for node in members}
+            self.cursor = Cursor(self.cursor.epoch, self.cursor.position + 1)
 
     def _replace(self, node: str, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]) -> None:
         self.members, self.sets = members, sets

@@ -138,9 +138,9 @@ def decode_as(cls: type[T], data: bytes | memoryview) -> T:
     return found
 
 
-def decode_part(cls: type[T], data: bytes | memoryview) -> T:
+def decode_part(cls: type[T], data: bytes | memoryview, max_size: int = MAX_MESSAGE) -> T:
     """Decode a part of type `cls` that `encode_part` produced. Raises MalformedData."""
-    return _structure(_unpack(data), cls)
+    return _structure(_unpack(data, max_size), cls)
 
 
 def _fields(value: Any) -> list[Any]:
@@ -153,9 +153,9 @@ def _plain(value: Any) -> Any:
     return _fields(value) if attrs.has(type(value)) else value
 
 
-def _unpack(data: bytes | memoryview) -> list[Any]:
-    if len(data) > MAX_MESSAGE:
-        raise MalformedData("message", f"too large: {len(data)} bytes, more than {MAX_MESSAGE}")
+def _unpack(data: bytes | memoryview, max_size: int = MAX_MESSAGE) -> list[Any]:
+    if len(data) > max_size:
+        raise MalformedData("message", f"too large: {len(data)} bytes, more than {max_size}")
     try:
         values = msgpack.unpackb(data, max_array_len=MAX_ELEMENTS, max_map_len=0, max_ext_len=0)
     except (ValueError, RecursionError, msgpack.UnpackException) as error:

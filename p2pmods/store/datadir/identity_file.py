@@ -9,7 +9,7 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.protocol.identity.key import format_key, parse_key
+from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
@@ -39,6 +39,14 @@ def load_or_create(data: Path, seed: bytes) -> Ed25519PrivateKey:
         if isinstance(error.__cause__, OSError) and fs.is_unwritable_error(error.__cause__):
             return parse_key(format_key(seed))
         raise
+
+
+def saved_node_id(data: Path) -> str | None:
+    """Return the ID of the node on `data`, or None if it has no readable key."""
+    try:
+        return node_id(_read(data / FILE_NAME))
+    except (OSError, StoreError):
+        return None
 
 
 def replace(data: Path, seed: bytes) -> Ed25519PrivateKey:

@@ -10,6 +10,7 @@ The `event` field has one of these values, which must not change:
 - `served`: a file that is private or unverified was sent to a client with the named `token`.
 - `token_created` or `token_revoked`: a command changed the tokens file.
 - `token_loaded` or `token_removed`: the running node noticed a change in the tokens file, whoever made it.
+- `team_changed`: the document of a team changed. `change` is `policy`, or says what happened to the member `node`.
 - `alarm` or `acknowledged`: an alarm was raised, or the user acknowledged it.
 - A value of `MarkState` or `recovery.LIFT_EVENTS`: a mark, which stops a version from being served, was set or
   lifted.
@@ -79,6 +80,10 @@ class AuditLog:
     def token_changed(self, event: str, token: str, scope: str) -> None:
         """Log one of TOKEN_CHANGES. `token` is the token's name."""
         self._write(_line(self._clock(), event, token=token, scope=scope))
+
+    def team_changed(self, team: str, change: str, node: str, name: str, **details: object) -> None:
+        """Log a change to a team's document. For a policy, `node` and `name` are those of its author."""
+        self._write(_line(self._clock(), "team_changed", team=team, change=change, node=node, name=name, **details))
 
     def receivers(self, module: ModuleVersion) -> dict[str, float]:
         """Return the nodes that received private files of `module`, each with the Unix time of the first upload.

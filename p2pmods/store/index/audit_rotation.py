@@ -90,12 +90,12 @@ def _first_uploads(core: StoreCore) -> Iterator[bytes]:
 
 
 def _token_history(core: StoreCore) -> Iterator[bytes]:
-    """Yield the changes to the tokens, and the first time that each token received each private file."""
+    """Yield the changes to tokens and teams, and the first time that each token received each private file."""
     kept: BoundedDict[tuple[str, ...], bytes] = BoundedDict(core.limits.max_provenance_records)
     changes: deque[bytes] = deque(maxlen=core.limits.max_provenance_records)
     for entry in read_audit(core.layout.audit):
         stop_if_cancelled()
-        if entry.get("event") in TOKEN_CHANGES:
+        if entry.get("event") in (*TOKEN_CHANGES, "team_changed"):
             changes.append(entry_line(entry))
         elif entry.get("event") == "served":
             use = tuple(str(entry.get(name)) for name in ("token", "path", "version", "kind"))

@@ -4,6 +4,9 @@ The roster is an allowlist. A node ID gets on it in only two ways: the node is s
 rotation that introduced that secret listed it. Every rotation replaces the list, so a revoked machine stays out
 however many keys it creates and however many rotations follow.
 
+In a team with an administrator, the team's document decides instead, and the roster only says when and where each
+member was last seen.
+
 Each roster is saved in DATA/rosters, readable only by its owner. Times are Unix times.
 """
 
@@ -17,6 +20,7 @@ import structlog
 
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.team_document import DIRECTORY
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import (
@@ -34,7 +38,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
     from pathlib import Path
 
-DIRECTORY: Final = "rosters"
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
 MEMBER_TTL: Final = 90 * 86400  # seconds after which a member that has not been seen is forgotten
 FORMER_SECRET_TTL: Final = 30 * 86400  # seconds after a rotation during which members can catch up
@@ -64,16 +67,27 @@ class FormerSecret:
 
 @dataclass(slots=True)
 class Roster:
-    """The roster of the team `swarm`. `former` is ordered from oldest to newest."""
+    """The roster of the team `swarm`. `former` is ordered from oldest to newest.
+
+    `left` has the nodes that have left since the last rotation, each with the time when it told this node, or 0.
+    """
 
     swarm: Swarm
     members: dict[str, Member] = field(default_factory=dict)
     former: list[FormerSecret] = field(default_factory=list)
     is_saved: bool = True
+    left: dict[str, float] = field(default_factory=dict)
+
+    def leave(self, node: str, at: float) -> None:
+        """Record that `node` has left the team."""
+        self.members.pop(node, None)
+        self.left = dict([*self.left.items(), (node, at)][-MAX_ROSTER:])
+        self.is_saved = False
 
     def seen(self, node: str, name: str, endpoints: Sequence[Endpoint], *, now: float) -> None:
         """Record that `node` has the current secret. An empty name or list of endpoints keeps the known one."""
         old = self.members.get(node, Member(0.0))
+        self.left.pop(node, None)
         new = Member(old.last_seen, name or old.name, tuple(endpoints[:MAX_ADDRESSES]) or old.endpoints)
         if new != old or now // LAST_SEEN_SAVE_INTERVAL != old.last_seen // LAST_SEEN_SAVE_INTERVAL:
             self.is_saved = False
@@ -83,6 +97,10 @@ class Roster:
     def merge(self, entries: Iterable[RosterEntry], *, now: float) -> None:
         """Add the members that a teammate with the current secret has listed."""
         for entry in entries:
+            if entry.absence == MAX_ABSENCE:
+                self.leave(entry.node_id, 0)
+            if entry.node_id in self.left:
+                continue
             name, last_seen = entry.name.decode(errors="ignore"), now - entry.absence
             known = self.members.get(entry.node_id, Member(last_seen, is_behind=True))
             self.members[entry.node_id] = replace(
@@ -100,7 +118,7 @@ class Roster:
             self.swarm = Swarm(self.swarm.name, secret)
         del self.former[:-MAX_FORMER_SECRETS]
         self.members = {node: replace(known, is_behind=True) for node, known in self.members.items() if node in keep}
-        self.is_saved = False
+        self.left, self.is_saved = {}, False
 
     def successors(self, former: Swarm) -> tuple[bytes, ...]:
         """Return the secrets that followed `former`, up to the current one. Return none if it is not a former one."""
@@ -113,10 +131,14 @@ class Roster:
             RosterEntry(
                 node,
                 member.name.encode()[:MAX_NAME_SIZE],
-                0 if node in online else min(max(1, int(now - member.last_seen)), MAX_ABSENCE),
+                0 if node in online else min(max(1, int(now - member.last_seen)), MAX_ABSENCE - 1),
             )
             for node, member in self.members.items()
         )
+
+    def departures(self) -> tuple[RosterEntry, ...]:
+        """Return the nodes that have left in that form too, as far as they fit into one message with the members."""
+        return tuple(RosterEntry(node, b"", MAX_ABSENCE) for node in self.left)[: MAX_ROSTER - len(self.members)]
 
     def expire(self, *, now: float) -> None:
         """Forget the members and former secrets that are too old."""
@@ -162,7 +184,8 @@ def read_roster(data: Path, swarm: Swarm) -> Roster:
             FormerSecret(Swarm(swarm.name, bytes.fromhex(entry["secret"])), int(entry["replaced_at"]))
             for entry in saved["former"][-MAX_FORMER_SECRETS:]
         ]
-        return Roster(swarm, dict(map(_parse_member, saved["members"][:MAX_ROSTER])), former)
+        left = {RosterEntry(node, b"", 0).node_id: 0.0 for node in saved.get("left", [])[:MAX_ROSTER]}
+        return Roster(swarm, dict(map(_parse_member, saved["members"][:MAX_ROSTER])), former, left=left)
 
     try:
         return read_json(roster_path(data, swarm.name), MAX_FILE_SIZE, parse) or Roster(swarm)
@@ -198,6 +221,7 @@ def write_roster(data: Path, roster: Roster) -> None:
     roster.is_saved = True
     try:
         make_directories(data, path.parent)
-        write_private_json(path, {"tag": roster.swarm.discovery_tag, "members": members, "former": former})
+        table = {"tag": roster.swarm.discovery_tag, "members": members, "former": former, "left": list(roster.left)}
+        write_private_json(path, table)
     except OSError as error:
         log.warning("failed to save the team's roster", file=str(path), reason=error.strerror or str(error))

@@ -14,6 +14,7 @@ from p2pmods.protocol.membership.messages import (
     MAX_ADDRESSES,
     CatchUp,
     GetRoster,
+    Leaving,
     NewSecret,
     NewSecretAck,
     RosterContents,
@@ -57,6 +58,19 @@ async def collect_rosters(mesh: Mesh, nodes: Iterable[str]) -> dict[str, tuple[R
         for node in nodes:
             requests.start_soon(collect, node)
     return rosters
+
+
+async def announce_leaving(mesh: Mesh) -> None:
+    """Tell the online members that this node must not get the team's next secret."""
+
+    async def tell(node: str) -> None:
+        with suppress(PeerError):
+            await mesh.links.ask(node, Leaving(), ROSTER_TIMEOUT)
+
+    await mesh.zip_claims.wait_warmed_up()
+    async with open_tasks() as requests:
+        for node in mesh.lookups.online:
+            requests.start_soon(tell, node)
 
 
 async def distribute_secret(

@@ -11,15 +11,6 @@ import trio
 
 from p2pmods.config.joined_swarms import new_secret
 from p2pmods.errors import PeerRefused
-from p2pmods.mesh.roster import (
-    FORMER_SECRET_TTL,
-    MEMBER_TTL,
-    Roster,
-    read_roster,
-    roster_path,
-    write_roster,
-)
-from p2pmods.node.catch_up import CatchUpServer
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
@@ -35,9 +26,18 @@ from p2pmods.protocol.membership.messages import (
     Rotate,
 )
 from p2pmods.protocol.wire.codec import decode, encode
+from p2pmods.team.catch_up import CatchUpServer
+from p2pmods.team.roster import (
+    FORMER_SECRET_TTL,
+    MEMBER_TTL,
+    Roster,
+    read_roster,
+    roster_path,
+    write_roster,
+)
 from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
-from tests.mesh.test_secret_rotation import make_older, rotate, saved_team, start_team, team_mesh
 from tests.polling import wait_until
+from tests.team.test_secret_rotation import make_older, rotate, saved_team, start_team, team_mesh
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -186,7 +186,7 @@ async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
         written.set()
         await trio.sleep_forever()
 
-    monkeypatch.setattr("p2pmods.node.rotation.distribute_secret", hang)
+    monkeypatch.setattr("p2pmods.team.rotation.distribute_secret", hang)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rotate, ann)
         await written.wait()
@@ -254,7 +254,7 @@ async def test_unreachable_member_reconnects_after_rotation(
     world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann, bob, eve = await start_team(world, cluster)
-    monkeypatch.setattr("p2pmods.mesh.secret_rotation.own_addresses", lambda _mesh: ())
+    monkeypatch.setattr("p2pmods.team.secret_rotation.own_addresses", lambda _mesh: ())
     await rotate(ann)
     for client in (ann, bob, eve):
         await wait_members(client, 2)
@@ -290,3 +290,23 @@ async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, cl
     )
     assert await get_zip(bob, world) == 200
     assert [(entry["name"], entry["members"]) for entry in (await bob.status())["swarms"]] == [("office", 1)]
+
+
+async def test_member_is_revoked_by_name(world: World, cluster: Cluster) -> None:
+    ann, bob, eve = await start_team(world, cluster)
+    team_mesh(ann).context.names._names[eve.node_id] = "eves-laptop"
+    assert await rotate(ann, "Eves-Laptop") == {bob.node_id: None}
+    assert saved_team(eve).secret == OFFICE.secret != saved_team(bob).secret
+
+
+async def test_member_that_left_does_not_get_the_next_secret(world: World, cluster: Cluster) -> None:
+    """Only Bob hears that Eve is leaving, and Ann rotates."""
+    ann, bob, eve = await start_team(world, cluster)
+    await cluster.stop(ann)
+    await eve.control("DELETE", "swarms/office")
+    ann = await cluster.start("ann", swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
+    await wait_members(ann)
+    report = await ann.control("POST", "rotate/office", {})
+    assert (report["told"], report["offline"]) == ({bob.node_id: None}, [])
+    listed = (await ann.control("GET", "teams/office"))["members"]
+    assert {member["node_id"] for member in listed} == {ann.node_id, bob.node_id}

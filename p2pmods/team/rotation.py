@@ -12,6 +12,9 @@ the team:
 Every member that has switched then runs a `CatchUpServer` for the old secret, from which the offline members on the
 roster get the new one. A node adopts a secret only over a link of its *current* secret. A revoked machine can
 therefore mislead a member that missed the rotation, but never one that has switched.
+
+In a team with an administrator, the node accepts no secret from these messages. `DocumentSync` gets the secret that
+the team's document names, and calls `Rotation.follow` for steps 2, 3 and 5.
 """
 
 from __future__ import annotations
@@ -29,21 +32,16 @@ import trio
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
+from p2pmods.config.machine_labels import find_member
+from p2pmods.config.team_document import document_path
 from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable, problem_of
-from p2pmods.mesh.roster import Roster, catalogs_path, read_roster, roster_path, write_roster
-from p2pmods.mesh.secret_rotation import (
-    collect_rosters,
-    connect_member,
-    distribute_secret,
-    own_addresses,
-)
-from p2pmods.node.catch_up import CatchUpServer
 from p2pmods.problems import Code, Problem
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import (
     CatchUp,
     GetRoster,
+    Leaving,
     NewSecret,
     NewSecretAck,
     RosterContents,
@@ -52,9 +50,17 @@ from p2pmods.protocol.membership.messages import (
 )
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.suggested_commands import suggest
+from p2pmods.team.catch_up import CatchUpServer
+from p2pmods.team.roster import Roster, catalogs_path, read_roster, roster_path, write_roster
+from p2pmods.team.secret_rotation import (
+    collect_rosters,
+    connect_member,
+    distribute_secret,
+    own_addresses,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
@@ -67,6 +73,7 @@ if TYPE_CHECKING:
 ROTATION_POLL_INTERVAL: Final = 0.05
 ROSTER_REFRESH_INTERVAL: Final = 30.0  # seconds between updates of a roster from the mesh
 ROSTER_SAVE_DELAY: Final = 0.5  # seconds; lets a new member's name and addresses arrive, and batches writes
+LEAVE_DURATION: Final = 2.0  # seconds after its notice in which a link does not mean that a member has rejoined
 ROTATED_REASON: Final = "the team's secret was rotated"
 
 log = structlog.get_logger()
@@ -120,9 +127,11 @@ class Rotation:
     def attach(self, mesh: Mesh) -> None:
         """Let the members of a team's new mesh rotate its secret. Call this before the mesh runs."""
         self._team(mesh.swarm)
-        for message_class in (NewSecret, Rotate, CatchUp):
-            mesh.links.on(message_class, partial(self._handle_secret, mesh))
-        mesh.links.on(GetRoster, partial(self._handle_get_roster, mesh))
+        if not mesh.team_id:
+            for message_class in (NewSecret, Rotate, CatchUp):
+                mesh.links.on(message_class, partial(self._handle_secret, mesh))
+            mesh.links.on(GetRoster, partial(self._handle_get_roster, mesh))
+            mesh.links.on(Leaving, partial(self._handle_leaving, mesh))
         mesh.links.on_seen = partial(self._on_seen, mesh)
         self._changed.set()
 
@@ -133,7 +142,7 @@ class Rotation:
     async def forget(self, name: str) -> None:
         """Delete what is known about the team `name`, which the node has left. The caller holds the lock."""
         self._unload(name)
-        for path in (roster_path(self._data, name), catalogs_path(self._data, name)):
+        for path in (roster_path(self._data, name), catalogs_path(self._data, name), document_path(self._data, name)):
             with suppress(OSError):
                 path.unlink()
 
@@ -141,13 +150,17 @@ class Rotation:
         """Return the keys that the roster adds to the report of a swarm. There are none for the public swarm."""
         if (current := self._teams.team(swarm.name)) is None or current.setting != swarm:
             return {}
-        mesh, roster = self._teams.find_mesh(current.setting), self._team(_swarm(current)).roster
+        mesh, roster = self._teams.find_mesh(current.setting), self.roster(current)
         return {
-            "offline": _offline(roster, () if mesh is None else mesh.connected()),
+            "offline": offline_members(roster, () if mesh is None else mesh.connected()),
             "is_secret_stale": mesh is not None and mesh.links.is_secret_stale,
         }
 
     # Rosters
+
+    def roster(self, team: PrivateSwarm) -> Roster:
+        """Return the roster of one of the node's teams."""
+        return self._team(_swarm(team)).roster
 
     def _team(self, swarm: Swarm) -> _Team:
         """Return the state of the team whose current secret is that of `swarm`, and load it if necessary."""
@@ -169,7 +182,8 @@ class Rotation:
 
     def _on_seen(self, mesh: Mesh, node: str, host: str | None) -> None:
         if (roster := self._current_roster(mesh)) is not None:
-            _record(roster, mesh, node, host)
+            if node not in roster.left or mesh.links.is_linked(node):  # Its last link may end long after it has left.
+                _record(roster, mesh, node, host)
             if not roster.is_saved:
                 self._changed.set()
 
@@ -178,7 +192,15 @@ class Rotation:
             await call.refuse(FIRST_MESSAGE_CODE, ROTATED_REASON)
         else:
             _refresh(roster, mesh)
-            await call.reply(RosterContents(roster.entries(mesh.links.linked(), now=time.time())))
+            await call.reply(
+                RosterContents(roster.entries(mesh.links.linked(), now=time.time()) + roster.departures())
+            )
+
+    async def _handle_leaving(self, mesh: Mesh, call: PeerRequest) -> None:
+        if (roster := self._current_roster(mesh)) is not None:
+            roster.leave(call.peer, time.time())
+            self._changed.set()
+        await call.reply(RosterContents(()))
 
     async def _maintain(self) -> None:
         """Keep the rosters up to date and saved, and their servers running. Runs until canceled."""
@@ -204,7 +226,7 @@ class Rotation:
         roster.expire(now=time.time())
         if not roster.is_saved:
             write_roster(self._data, roster)
-        wanted = [entry.swarm for entry in roster.former]
+        wanted = [entry.swarm for entry in roster.former if mesh is not None and not mesh.team_id]
         for former in list(team.servers):
             if mesh is not team.mesh or former not in wanted:
                 team.servers.pop(former).stop()
@@ -223,16 +245,21 @@ class Rotation:
 
     # Rotations that start on this node
 
-    async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
+    async def rotate(self, name: str, without: Sequence[str], *, is_online_only: bool) -> RotationReport:
         """Switch a team to a new secret, and send it to the online members. Raises UserError.
 
-        The members whose IDs start with `prefixes` are revoked. The offline members get the secret when they return,
-        unless `is_online_only` is set.
+        The members that `without` names are revoked (see `find_member`). The offline members get the secret when they
+        return, unless `is_online_only` is set.
         """
         async with self._teams.lock:
             old, mesh = self._running_team(name)
         # A member that is about to be revoked has no say in who else is a member.
-        asked = [node for node in mesh.lookups.online if not node.startswith(tuple(prefixes))]
+        wanted, names = tuple(map(str.casefold, without)), mesh.context.names
+        asked = [
+            node
+            for node in mesh.lookups.online
+            if not (node.startswith(wanted) or names.of(node).casefold() in wanted)
+        ]
         rosters = await collect_rosters(mesh, asked)
         async with self._teams.lock:
             if self._running_team(name) != (old, mesh):
@@ -242,7 +269,8 @@ class Rotation:
             roster.merge(listed, now=now)
             _refresh(roster, mesh)
             roster.expire(now=now)
-            revoked = tuple(dict.fromkeys(_find_member(roster, prefix) for prefix in prefixes))
+            known = {node: member.name for node, member in roster.members.items()}
+            revoked = tuple(dict.fromkeys(find_member(text, known) for text in without))
             online = (mesh.links.linked() | rosters.keys()).difference(revoked)
             members = online.union(entry.node_id for entry in listed if not entry.absence)
             entries = tuple(
@@ -264,7 +292,7 @@ class Rotation:
             "out": next(iter(revoked), None),
             "told": {node: problem.text if problem else None for node, problem in told.items()},
             "revoked": list(revoked),
-            "offline": [] if is_online_only else _offline(roster, settled),
+            "offline": [] if is_online_only else offline_members(roster, settled),
         }
 
     def _running_team(self, name: str) -> tuple[PrivateSwarm, Mesh]:
@@ -292,6 +320,15 @@ class Rotation:
         self._nursery.start_soon(self._retire, old, new)
 
     # Rotations that start on other nodes
+
+    async def follow(self, name: str, named: Callable[[], bytes | None], members: frozenset[str]) -> None:
+        """Switch to the secret that the team's document has `named` once the lock is free. Raises UserError."""
+        async with self._teams.lock:
+            old, secret = self._teams.team(name), named()
+            if old is not None and secret is not None and secret != old.secret:
+                entries = [entry for entry in self.roster(old).entries(now=time.time()) if entry.node_id in members]
+                new = await self._switch(old, [secret], members, entries, replace(old, secret=secret))
+                self._nursery.start_soon(self._retire, old, new)
 
     async def _handle_secret(self, mesh: Mesh, call: PeerRequest) -> None:
         try:
@@ -410,8 +447,12 @@ def _setting(swarm: Swarm) -> SwarmSetting:
 
 def _record(roster: Roster, mesh: Mesh, node: str, host: str | None) -> None:
     """Record that `node` is in `mesh`, with a link from the IP address `host` unless that is None."""
+    if (left_at := roster.left.get(node)) is not None and (host is None or time.time() < left_at + LEAVE_DURATION):
+        return
+    if not mesh.policy.is_member(node):
+        return
     confirmed = [endpoint for endpoint in mesh.records.addresses(node) if endpoint.host == host]
-    roster.seen(node, mesh.context.names.display_names([node]).get(node, ""), confirmed, now=time.time())
+    roster.seen(node, mesh.context.names.of(node), confirmed, now=time.time())
 
 
 def _refresh(roster: Roster, mesh: Mesh) -> None:
@@ -419,26 +460,10 @@ def _refresh(roster: Roster, mesh: Mesh) -> None:
         _record(roster, mesh, node, mesh.links.host(node))
 
 
-def _offline(roster: Roster, online: Collection[str]) -> list[OfflineMember]:
+def offline_members(roster: Roster, online: Collection[str]) -> list[OfflineMember]:
+    """Return the members of `roster` that are not `online`, most recently seen first."""
     return [
         {"node_id": node, "name": member.name or None, "last_seen": member.last_seen}
         for node, member in sorted(roster.members.items(), key=lambda item: -item[1].last_seen)
         if node not in online
     ]
-
-
-def _find_member(roster: Roster, prefix: str) -> str:
-    """Return the member whose ID starts with `prefix`. Raises UserError unless there is exactly one."""
-    found = [node for node in roster.members if node.startswith(prefix)]
-    if len(found) == 1:
-        return found[0]
-    if found:
-        raise UserError(
-            f"secret not rotated: several teammates have a node ID that starts with {prefix}"
-            "\nhint: use a longer prefix"
-        )
-    raise UserError(
-        f"secret not rotated: no teammate's node ID starts with {printable(prefix)}"
-        f"\nhint: look up the ID with `{suggest('swarm list')}`, "
-        "or exclude all offline machines with `--online-only`"
-    )

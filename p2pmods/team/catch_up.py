@@ -22,11 +22,11 @@ import trio
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError
 from p2pmods.mesh.discovery.mdns import Mdns
-from p2pmods.mesh.secret_rotation import DIAL_TIMEOUT, DIVERGED_REASON, own_addresses, send_secret
 from p2pmods.problems import Code
 from p2pmods.protocol.membership.messages import CatchUp, NewSecretAck
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
+from p2pmods.team.secret_rotation import DIAL_TIMEOUT, DIVERGED_REASON, own_addresses, send_secret
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.mesh.roster import Roster
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.identity.swarm import Swarm
+    from p2pmods.team.roster import Roster
 
 DIAL_INTERVAL: Final = 10.0  # seconds between rounds of dialing the members that are behind
 MAX_DIALS_PER_ROUND: Final = 8  # members
@@ -69,11 +69,11 @@ class CatchUpServer:
         with self._scope:
             async with open_tasks() as self._tasks, trio.open_nursery() as nursery:
                 await nursery.start(self._links.run)
-                self._mesh.links.former_pools[tag] = self._links
+                self._mesh.links.side_pools[tag] = self._links
                 await self._find_members(nursery)
 
     def stop(self) -> None:
-        self._mesh.links.former_pools.pop(self._former.discovery_tag, None)
+        self._mesh.links.side_pools.pop(self._former.discovery_tag, None)
         self._scope.cancel()
 
     def _is_member(self, node: str) -> bool:

@@ -1,0 +1,240 @@
+"""`p2pmods team …`: invite, list and remove a team's members, and appoint its administrators.
+
+`team create` is a form of `init`, and `team leave` and `team policy` have files of their own. A command that changes
+the team starts a node for its duration if none is running, because it must reach the other members.
+"""
+
+from __future__ import annotations
+
+import getpass
+import re
+import sys
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.team_plan import choose_team
+from p2pmods.cli.terminal.output import (
+    ago,
+    date,
+    echo,
+    echo_err,
+    echo_json,
+    plural,
+    print_messages,
+    require_yes,
+    table,
+)
+from p2pmods.config.joined_swarms import no_administrator_error
+from p2pmods.config.machine_labels import find_member, node_label, short_id
+from p2pmods.config.tickets import DEFAULT_LIFETIME, LABEL, MAX_LIFETIME
+from p2pmods.config.values import parse_peers
+from p2pmods.control.team_health import membership_problems
+from p2pmods.errors import UsageError, printable
+from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.reports.rotation import RotationReport
+    from p2pmods.reports.team import IssuedInvite, TeamMember, TeamReport
+
+_DURATION: Final = re.compile(r"([0-9]{1,9})([smhd])")
+_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+MAX_CODE_LENGTH: Final = 200  # characters read for a recovery code
+
+
+@contextmanager
+def administered_team(name: str | None, data: Path | None) -> Iterator[tuple[RunningNode, TeamReport]]:
+    """Yield a running node, and its report on a team that has an administrator. Raises UserError."""
+    directory = data_directory(data)
+    if not (team := choose_team(directory, name)).team_id:
+        raise no_administrator_error(team.name)
+    with leased_node({"data": str(directory)}) as node:
+        node.post(f"teams/{team.name}", {"action": "refresh"})
+        yield node, node.get(f"teams/{team.name}")
+
+
+def require_admin(report: TeamReport, action: str) -> None:
+    """Raise UserError unless this machine is an administrator, so that the user is not asked for nothing."""
+    from p2pmods.team.administration import not_admin_error
+
+    admins = [item for item in report["members"] if item["role"] == "administrator" and not item["has_left"]]
+    if not any(member["is_self"] for member in admins):
+        raise not_admin_error(report["name"], action, list(map(label, admins)))
+
+
+def label(member: TeamMember) -> str:
+    return node_label(member["node_id"], {member["node_id"]: printable(member["name"] or "")})
+
+
+def labels(report: TeamReport) -> dict[str, str]:
+    return {member["node_id"]: label(member) for member in report["members"]}
+
+
+def invite(name: str | None, data: Path | None, expires: str | None, ci: str | None, hosts: Sequence[str]) -> None:
+    """Print a new invite, or a CI value with the label `ci`, as the last line on stdout."""
+    if ci is not None and expires is not None:
+        raise UsageError("a CI value does not expire", hint="use either --ci or --expires")
+    if ci is not None and not LABEL.fullmatch(ci):
+        raise UsageError(f"invalid label {printable(ci)!r}", hint="use up to 40 letters, digits, dots and hyphens")
+    lifetime = DEFAULT_LIFETIME if expires is None else _parse_lifetime(expires)
+    with administered_team(name, data) as (node, report):
+        addresses = _parse_addresses(hosts, node, report["name"])
+        body = {"action": "invite", "lifetime": lifetime, "label": ci or "", "addresses": addresses}
+        issued: IssuedInvite = node.post(f"teams/{report['name']}", body)
+    if ci is None:
+        print_invite(issued)
+        return
+    echo_err(
+        "Set P2PMODS_SWARM to this value in your CI jobs. Anyone who has it can download the team's modules, so keep "
+        f"it secret. It is valid until you run `{suggest(f'team remove {ci}')}`."
+    )
+    print(issued["invite"], flush=True)
+
+
+def print_invite(issued: IssuedInvite) -> None:
+    until = date(issued["expires"] or 0)
+    echo(f"Run this on each teammate's machine. Anyone who has the invite can join until {until}, so keep it secret:")
+    print(f"p2pmods join {issued['invite']}", flush=True)  # Never wrap the invite.
+
+
+def _parse_lifetime(text: str) -> int:
+    match = _DURATION.fullmatch(text.strip().lower())
+    if match is None or not 0 < (seconds := int(match[1]) * _SECONDS[match[2]]) <= MAX_LIFETIME:
+        advice = f"use a duration of up to {MAX_LIFETIME // 86400}d, such as 30s, 15m, 12h or 7d"
+        raise UsageError(f"invalid value for --expires: {printable(text)}", hint=advice)
+    return seconds
+
+
+def _parse_addresses(hosts: Sequence[str], node: RunningNode, name: str) -> list[str]:
+    """Parse the values of --address. Without a port, one has the port that this node uses for the team."""
+    own = next(swarm["address"] for swarm in node.get("swarms")["swarms"] if swarm["name"] == name) or ""
+    try:
+        return list(
+            map(str, parse_peers([host if ":" in host else f"{host}:{own.split(':')[-1]}" for host in hosts]))
+        )
+    except ValueError as error:
+        raise UsageError(f"invalid value for --address: {printable(str(error))}") from error
+
+
+def show(name: str | None, data: Path | None, *, as_json: bool) -> None:
+    """Print the members and the open invites."""
+    directory = data_directory(data)
+    team = choose_team(directory, name)
+    with connect_to_node(directory) as node:
+        report: TeamReport = node.get(f"teams/{team.name}")
+    report.pop("policy_text", None)
+    if as_json:
+        echo_json(report)
+        return
+    columns = 6 if report["id"] else 5
+    rows = [("NAME", "ID", "ROLE", "LAST SEEN", "VERSION", "POLICY"), *map(_member_row, report["members"])]
+    lines = table(row[:columns] for row in rows) if report["members"] else []
+    invites = [
+        (item["label"] or item["id"][:8], "CI value" if item["label"] else "invite", date(item["issued"]), expiry)
+        for item in report["invites"]
+        for expiry in ["never" if item["expires"] is None else date(item["expires"])]
+    ]
+    if invites:
+        lines += ["", *table([("OPEN INVITE", "TYPE", "ISSUED", "EXPIRES"), *invites])]
+    for line in lines:
+        echo(line)
+    if (membership := report["membership"]) is not None:
+        problems = membership_problems(team.name, membership)
+        print_messages(problem._replace(text=f"warning: {problem.text}") for problem in problems)
+
+
+def _member_row(member: TeamMember) -> tuple[str, ...]:
+    seen = "never" if member["last_seen"] is None else ago(member["last_seen"])
+    return (
+        printable(member["name"] or "-"),
+        short_id(member["node_id"]),
+        member["role"],
+        "this machine"
+        if member["is_self"]
+        else "has left"
+        if member["has_left"]
+        else "online"
+        if member["is_online"]
+        else seen,
+        printable(member["version"] or "-"),
+        "current" if member["has_policy"] else "outdated",
+    )
+
+
+def remove(member: str, name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
+    """Remove a member or a CI value, after showing what that does."""
+    with administered_team(name, data) as (node, report):
+        require_admin(report, "remove members")
+        members = {item["node_id"]: item for item in report["members"]}
+        ci_values = {item["id"]: item["label"] for item in report["invites"] if item["label"]}
+        found = find_member(member, {key: item["name"] or "" for key, item in members.items()} | ci_values)
+        subject = f"the CI value {ci_values[found]}" if found in ci_values else label(members[found])
+        if found in ci_values or members[found]["role"] != "administrator":  # The node says why it refuses those.
+            echo(f"This removes {subject} from team {report['name']}, and changes the team's secret.")
+            print_messages(_consequences(report, members.get(found), ci_values.get(found)))
+            require_yes(skip=skip_confirmation)
+        response: RotationReport = node.post(f"rotate/{report['name']}", {"without": found})
+    echo(f"Removed {subject}.")
+    print_delivery("The new secret", response["told"], report, exclude=found)
+
+
+def _consequences(report: TeamReport, member: TeamMember | None, ci_label: str | None) -> Iterator[str]:
+    if count := sum(item["label"] is None for item in report["invites"]):
+        yield f"It also voids {plural(count, 'open invite')}."
+    ticket = member and member["invite"]
+    if others := [
+        label(item) for item in report["members"] if ticket and item["invite"] == ticket and item != member
+    ]:
+        yield (
+            f"These machines joined with the same invite, and stay in the team: {', '.join(others)}\n"
+            "hint: remove any that you do not recognize"
+        )
+    if kept := [item["label"] for item in report["invites"] if item["label"] not in (None, ci_label)]:
+        yield (
+            f"warning: anyone who knows a CI value keeps access: {', '.join(map(str, kept))}\n"
+            f"hint: to replace one, run `{suggest('team remove LABEL')}` and `{suggest('team invite --ci LABEL')}`"
+        )
+
+
+def print_delivery(what: str, told: Mapping[str, str | None], report: TeamReport, exclude: str = "") -> None:
+    """Say which of the members in `report` have received a change, and which will get it later."""
+    others = [
+        item for item in report["members"] if not (item["is_self"] or item["has_left"] or item["node_id"] == exclude)
+    ]
+    # In a large team, the change reaches some of the online members through others.
+    late = [
+        item for item in others if told.get(item["node_id"], None if item["is_online"] else "offline") is not None
+    ]
+    if count := len(others) - len(late):
+        echo(f"{what} was sent to {plural(count, 'online teammate')}.")
+    if late:
+        echo(f"{plural(len(late), 'teammate')} will get it after reconnecting: {', '.join(map(label, late))}")
+        if not count:
+            echo("hint: keep p2pmods running on this machine until a teammate is online")
+
+
+def set_admin(member: str, name: str | None, data: Path | None, *, is_admin: bool) -> None:
+    """Appoint or dismiss an administrator. The recovery code comes from the terminal or standard input."""
+    with administered_team(name, data) as (node, report):
+        found = find_member(member, {item["node_id"]: item["name"] or "" for item in report["members"]})
+        prompt = f"Recovery code of team {report['name']}: "
+        try:
+            code = getpass.getpass(prompt) if sys.stdin.isatty() else sys.stdin.readline(MAX_CODE_LENGTH)
+        except EOFError:
+            code = ""
+        if not code.strip():
+            raise UsageError("no recovery code was given", hint="type it at the prompt, or pipe it to this command")
+        body = {"action": "appoint" if is_admin else "dismiss", "member": found, "code": code}
+        node.post(f"teams/{report['name']}", body)
+    subject = labels(report)[found]
+    if is_admin:
+        echo(f"{subject} is now an administrator of team {report['name']}.")
+    else:
+        echo(f"{subject} is no longer an administrator. The team has a new secret, and its open invites are void.")
+        echo(f"hint: if that machine is lost, also run `{suggest(f'team remove {short_id(found)}')}`")

@@ -1,0 +1,75 @@
+"""The reports on a team's members, invites and policy. Times are Unix times."""
+
+from typing import NotRequired, TypedDict
+
+
+class TeamMember(TypedDict):
+    """A machine in a team. A team without an administrator has no `has_policy` or `invite`, so they are None."""
+
+    node_id: str
+    name: str | None
+    role: str  # "administrator" or "member"
+    is_self: bool
+    is_online: bool
+    has_left: bool  # only an administrator is listed after it has left
+    last_seen: float | None  # None if this node has never been connected to it
+    version: str | None
+    has_policy: bool | None  # whether it has confirmed that it applies the current policy
+    invite: str | None  # the ID of the invite with which it joined
+
+
+class OpenInvite(TypedDict):
+    """An invite that can still be used. A CI value has a `label`, and never `expires`."""
+
+    id: str
+    label: str | None
+    issued: int
+    expires: int | None
+
+
+class PolicyReport(TypedDict):
+    """A summary of the policy that this machine applies."""
+
+    author: str
+    private: str  # patterns, separated by commas
+    cooldown: int  # days
+    rules: int
+
+
+class MembershipReport(TypedDict):
+    """This machine's place in a team that has an administrator."""
+
+    state: str  # "member", "ci", "pending" (no teammate has answered yet) or "refused"
+    refusal: str | None  # why a teammate did not accept this machine
+    expires: int | None  # while the state is "pending", when the invite expires
+    is_current: bool  # whether the node has compared its document with a member's since it started
+    is_forked: bool  # whether simultaneous removals have left the team waiting for a new secret
+    unaccepted: str  # the private patterns in the policy that the user has not accepted
+    policy: PolicyReport | None
+    policy_problem: str | None  # why this release cannot apply the latest policy
+
+
+class TeamReport(TypedDict):
+    """`team list --json`. `id` and `membership` are None in a team without an administrator."""
+
+    name: str
+    id: str | None
+    members: list[TeamMember]
+    invites: list[OpenInvite]
+    membership: MembershipReport | None
+    policy_text: NotRequired[str]  # only if it was requested
+
+
+class IssuedInvite(TypedDict):
+    """The response to the action `invite`."""
+
+    invite: str
+    expires: int | None
+
+
+class DeniedNeeds(TypedDict):
+    """The versions that one machine's projects need, and that a policy would deny."""
+
+    node_id: str
+    count: int
+    versions: list[str]  # the first few
