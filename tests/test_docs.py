@@ -105,15 +105,22 @@ def test_every_page_that_the_code_mentions_exists() -> None:
 
 
 def test_the_files_in_the_where_to_change_table_exist() -> None:
-    table = (ROOT / "docs/contributing.md").read_text("utf-8").partition("| To change |")[2].partition("\n\n")[0]
+    page = (ROOT / "docs/internals/contributing.md").read_text("utf-8")
+    table = page.partition("| To change |")[2].partition("\n\n")[0]
     named = re.findall(r"`(\w+/[\w./]*)`", table)
     assert named
     assert [name for name in named if not any((top / name).exists() for top in (ROOT / "p2pmods", ROOT))] == []
 
 
-def test_the_site_navigation_lists_exactly_the_existing_pages() -> None:
-    named = set(re.findall(r"(\S+\.md)$", (ROOT / "mkdocs.yml").read_text("utf-8"), re.MULTILINE))
-    assert named == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL}
+def test_the_site_navigation_lists_exactly_the_pages_outside_the_internals() -> None:
+    named = set(re.findall(r"^ +- (\S+\.md)$", (ROOT / "mkdocs.yml").read_text("utf-8"), re.MULTILINE))
+    pages = {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL}
+    assert named == {page for page in pages if not page.startswith("internals/")}
+
+
+def test_the_readme_links_to_every_page_of_the_manual() -> None:
+    linked = set(LINK.findall((ROOT / "README.md").read_text("utf-8")))
+    assert {name_of(page) for page in MANUAL if not page.is_relative_to(ROOT / "docs" / "internals")} <= linked
 
 
 def test_no_file_names_a_registry_host_or_a_directory_outside_the_project() -> None:

@@ -202,7 +202,7 @@ class Config:
         unset="`false` (the node detects outages automatically)",
         meaning="If true, the node uses only its cache, its peers and its `bucket`, and never contacts an upstream "
         "proxy, version control or the checksum database. With `p2pmods run`, it also keeps that command's `go` from "
-        "using version control. See [working offline](../guides/offline.md).",
+        "using version control. See [working offline](../offline.md).",
     )
     vcs_credentials: bool = setting(
         values.parse_bool,
@@ -211,7 +211,7 @@ class Config:
         unset="`false`",
         meaning="If true, the node may use your SSH agent, Git credential helpers, netrc file and GOAUTH when it "
         "downloads from version control, and passes its environment variables on to Git. See "
-        "[private modules](../guides/private-modules.md).",
+        "[private modules](../teams.md#credentials).",
     )
     save_env: tuple[str, ...] = setting(
         values.parse_variable_names,
@@ -223,7 +223,7 @@ class Config:
         may_be_empty=True,
         unset="none",
         meaning="`p2pmods init`, `join` and `service install` also [save these environment variables]"
-        "(../guides/running-a-node.md#environment-variables) for the service.",
+        "(../node.md#environment-variables) for the service.",
     )
     module_cache: Path | None = setting(  # None means off or unknown.
         values.parse_path_or_off,
@@ -373,7 +373,7 @@ class Config:
         unset="none",
         meaning="The node connects to these peers at startup and learns about other peers from them. Each entry is "
         "`HOST` or `HOST:PORT`, and the default port is 3071. Use this [where mDNS does not "
-        "reach](../guides/office.md).",
+        "reach](../teams.md#firewalls-subnets-and-vpns).",
     )
     mdns: bool = setting(
         values.parse_bool,
@@ -415,7 +415,7 @@ class Config:
         default=True,
         unset="`true`",
         meaning="If true, the node builds a zip from a cached version of the same module where that is faster, and "
-        "[downloads only the files that changed](../guides/delta-downloads.md). If false, it downloads whole zips.",
+        "[downloads only the files that changed](../node.md#delta-downloads). If false, it downloads whole zips.",
     )
     seed: bool = setting(
         values.parse_bool,
@@ -438,7 +438,7 @@ class Config:
         ),
         unset="`auto`: `team` in the teams that were set up with `init TEAM` or `join`, otherwise `own`; `off` if "
         "the environment variable `CI` is set",
-        meaning="With `own`, the node [keeps the modules that this machine's projects need](../guides/projects.md). "
+        meaning="With `own`, the node [keeps the modules that this machine's projects need](../offline.md#projects). "
         "With `team`, it also announces those modules to its teams and keeps copies for teammates. With `off`, it "
         "downloads only what a command requests.",
     )
@@ -453,7 +453,7 @@ class Config:
             "auto, at most 10GB (100GB for a seed)",
         ),
         unset="`auto`: 10 GB or 10% of the file system, whichever is smaller; for a seed, 100 GB or 50%",
-        meaning="The node [evicts modules](../guides/disk-space.md) to keep its cache within this limit. The value "
+        meaning="The node [evicts modules](../node.md#disk-space) to keep its cache within this limit. The value "
         "is a size of at least `1GB`, a share of the file system from `1%` to `100%`, or `off` for no limit.",
     )
     cooldown: int = setting(  # in days; 0 means off
@@ -461,7 +461,7 @@ class Config:
         "off, or a duration of up to 365 days such as 7d or 2w",
         default="off",
         unset="`off`",
-        meaning="The node [hides versions that are newer than this](../guides/cooldown.md) from version lists and "
+        meaning="The node [hides versions that are newer than this](../policy.md#cooldown) from version lists and "
         "`@latest`. The value is a number of days or weeks, such as `7d` or `2w`, up to 365 days.",
     )
     deny: tuple[Rule, ...] = setting(
@@ -496,7 +496,7 @@ class Config:
         ),
         secret=True,
         unset="`public`",
-        meaning="With an invite, the node joins that [team](../guides/teams.md) instead of the public swarm. "
+        meaning="With an invite, the node joins that [team](../teams.md) instead of the public swarm. "
         "`NAME:SECRET` works too, but has no addresses and shares no private modules: the name consists of lowercase "
         "letters, digits and hyphens, and the secret of 64 hex digits. Prefer the environment variable or "
         "`config.toml`, because other users can see flags in the process list.",

@@ -4,7 +4,7 @@ Start with `status.py`. The node builds these reports and the commands read them
 sides. The keys are a stable interface that `docs/reference/json.md` describes: add keys, but never rename one.
 
 The other files are `alarms.py`, `mesh.py`, `modules.py`, `sessions.py`, `dashboard.py`, `cli_json_output.py` (reports
-that commands build without the node) and `common.py`. `docs/glossary.md` explains keys such as `held` and `given`.
+that commands build without the node) and `common.py`. The same page explains keys such as `held` and `given`.
 
 A command may be talking to an older node that has been running since before an upgrade. Keys that such a node lacks
 are `NotRequired`, and so is any new key. Read them with `.get()`. mypy does not reject an unknown key there, but

@@ -9,6 +9,7 @@ it:
 - `mesh_cluster.py` runs complete nodes with discovery, roles, links and piece transfers, and checks `invariants.py`.
   Its nodes are in `mesh_node.py` and `zip_node.py`.
 
-docs/glossary.md defines director, leaf, home and lease, and `p2pmods/protocol/directory/home.py` explains claims.
+docs/internals/protocol/index.md defines director, leaf and home. `p2pmods/protocol/directory/home.py` explains leases
+and claims.
 `git_repos.py` is unrelated to the network: it creates Git repositories for the lab and the tests.
 """
