@@ -1,7 +1,7 @@
 """A seeded generator of peer messages that decode correctly but have nonsensical contents.
 
-It mutates the examples in docs/protocol. The messages contain only the test's own addresses, because a node may dial
-an address that it finds in a message.
+It mutates the examples in docs/internals/protocol. The messages contain only the test's own addresses, because a node
+may dial an address that it finds in a message.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks docs/protocol against the code: every message is documented, and every example round-trips."""
+"""Checks docs/internals/protocol against the code: every message is documented, and every example round-trips."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2pmods.protocol.identity.records import NodeRecord
 from p2pmods.protocol.wire.codec import MAX_ELEMENTS, MAX_MESSAGE, decode, encode, registered
 from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_frame
 
-PAGES = sorted((Path(__file__).parents[1] / "docs" / "protocol").glob("*.md"))
+PAGES = sorted((Path(__file__).parents[1] / "docs" / "internals" / "protocol").glob("*.md"))
 FENCE = re.compile(r"^\*\*(\w+)\*\*\n\n```(hex|frame)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ROW = re.compile(r"^\| (\d+) \| (\w+)", re.MULTILINE)
 

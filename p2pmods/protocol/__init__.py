@@ -16,5 +16,5 @@ up, are:
 - `team`: the signed document of a team that has an administrator.
 - `buildcache.py`: the messages of the shared build cache.
 
-`docs/protocol/index.md` is the specification, and defines the terms.
+`docs/internals/protocol/index.md` is the specification, and defines the terms.
 """

@@ -1,6 +1,6 @@
 """The messages of the shared build cache, with which teammates attest to and exchange compiled packages.
 
-`docs/protocol/compiled.md` is the specification.
+`docs/internals/protocol/compiled.md` is the specification.
 """
 
 from __future__ import annotations

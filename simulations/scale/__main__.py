@@ -1,4 +1,4 @@
-"""Simulate thousands of nodes on a virtual network. docs/internals/scaling.md explains the results."""
+"""Simulate thousands of nodes on a virtual network. docs/internals/benchmarks.md explains the results."""
 
 from __future__ import annotations
 

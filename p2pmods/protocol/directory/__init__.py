@@ -15,5 +15,6 @@ Start with `home.py`, which explains leases and claims. `claimant.py` is the oth
 - `replication_queue.py`: the files that a seed has been asked to replicate.
 - `actions.py`, `limits.py`: the outputs of the state machines, and their limits.
 
-Nothing here does I/O; the drivers are in `p2pmods/mesh/directory`. `docs/protocol/directory.md` is the specification.
+Nothing here does I/O; the drivers are in `p2pmods/mesh/directory`.
+`docs/internals/protocol/directory.md` is the specification.
 """

@@ -1,4 +1,4 @@
-"""The directory's messages, which use the numbers 40 to 69. `docs/protocol/directory.md` has an example of each.
+"""The directory's messages, which use the numbers 40 to 69. `docs/internals/protocol/directory.md` has examples.
 
 `home.py` explains homes, claims and leases. A `Holder` is one provider of a file, and a `Holding` is one file of a
 provider. Ages are in seconds, measured when the message is sent.

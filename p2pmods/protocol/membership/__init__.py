@@ -14,5 +14,5 @@ Start with `machine.py`, which has the public interface and dispatches each mess
 - `director_seats.py`: how many directors a swarm has, and how candidates are ranked.
 - `messages.py`, `actions.py`, `timing.py`: the wire messages, the machine's outputs and its timeouts.
 
-`docs/protocol/membership.md` is the specification.
+`docs/internals/protocol/membership.md` is the specification.
 """

@@ -2,5 +2,5 @@
 
 Start with `catalogs.py`, the table of what each member has announced. `placement.py` decides from it which projects a
 node keeps. `needs.py` defines a needed file, and `messages.py` the wire messages. `p2pmods.replication` drives them,
-and `docs/protocol/replication.md` is the specification.
+and `docs/internals/protocol/replication.md` is the specification.
 """

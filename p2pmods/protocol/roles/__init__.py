@@ -3,5 +3,5 @@
 Start with `machine.py`, which explains the two roles. `director_lists.py` exchanges lists of directors, using the
 messages in `messages.py`. `discovery_effort.py` scales mDNS and dialing down as a node learns of more peers.
 
-`docs/protocol/membership.md` is the specification.
+`docs/internals/protocol/membership.md` is the specification.
 """

@@ -9,5 +9,6 @@ transfer, and `limits.py` their limits. The other files implement pieces:
 - `super_seeding.py`: how a fetcher avoids uploading a piece twice.
 - `upload_slots.py`: whose request for pieces is served next.
 
-Nothing here does I/O; the drivers are in `p2pmods/mesh/transfer`. `docs/protocol/transfer.md` is the specification.
+Nothing here does I/O; the drivers are in `p2pmods/mesh/transfer`.
+`docs/internals/protocol/transfer.md` is the specification.
 """

@@ -1,8 +1,8 @@
 """The messages for transferring files, which use the numbers 70 to 89.
 
 All responses are untrusted: the receiver verifies them like data from an upstream, but more strictly. `download.py`
-explains the messages for pieces, `directory/home.py` explains homes and leases, and `docs/protocol/transfer.md` has
-an example of each message.
+explains the messages for pieces, `directory/home.py` explains homes and leases, and
+`docs/internals/protocol/transfer.md` has an example of each message.
 """
 
 from __future__ import annotations

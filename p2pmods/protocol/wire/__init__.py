@@ -9,5 +9,5 @@ outputs). The other files stand alone:
 - `sumdb_messages.py`: the messages for sharing the checksum database.
 - `entropy.py`: the interface through which state machines get randomness.
 
-`docs/protocol/links.md` is the specification.
+`docs/internals/protocol/links.md` is the specification.
 """

@@ -1,7 +1,7 @@
 """Messages 90 to 96, with which peers share checksum database records, tiles and tree heads.
 
-All of this data is untrusted until the receiver has verified it against a signed tree head. `docs/protocol/proofs.md`
-is the specification.
+All of this data is untrusted until the receiver has verified it against a signed tree head.
+`docs/internals/protocol/proofs.md` is the specification.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def test_txt_record_hides_the_swarms_name() -> None:
 
 def test_protocol_docs_show_the_actual_txt_record() -> None:
     info = ServiceInfo(SERVICE, instance_name(ANN), properties=txt_record(PUBLIC.discovery_tag))
-    page = (Path(__file__).parents[3] / "docs" / "protocol" / "membership.md").read_text("utf-8")
+    page = (Path(__file__).parents[3] / "docs" / "internals" / "protocol" / "membership.md").read_text("utf-8")
     assert info.text.hex(" ") in page
     assert f"`{PUBLIC.discovery_tag}`" in page
 

@@ -22,7 +22,7 @@ from p2pmods.protocol.membership.messages import (
 )
 from p2pmods.protocol.wire.codec import decode, encode
 
-PAGE = Path(__file__).parents[3] / "docs" / "protocol" / "membership.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals" / "protocol" / "membership.md"
 ACCUSATION = Accusation(bytes(32), bytes(8), 1, bytes(32), bytes(64))
 
 
