@@ -13,7 +13,7 @@ from p2pmods.cli.app import app
 from p2pmods.config.settings import BY_KEY, SETTINGS
 
 ROOT = Path(__file__).parents[1]
-NAMES = ("Dockerfile", "compose.yaml", "kubernetes.yaml", "github-actions.yml", "config/config.toml", "index.md")
+NAMES = ("Dockerfile", "compose.yaml", "kubernetes.yaml", "github-actions.yml", "config/config.toml", "../server.md")
 FILES = {name: (ROOT / "docs" / "deploy" / name).read_text("utf-8") for name in NAMES}
 TEXT = re.sub(r"(?m)(^| )# .*", "", "\n".join(FILES.values()))
 
@@ -46,7 +46,7 @@ def test_the_settings_files_are_valid(text: str) -> None:
 def test_every_command_and_flag_exists() -> None:
     lines = re.findall(r"(?m)^ *(?:CMD|args:) \[(.*)\]", TEXT)
     assert len(lines) == 2
-    lines += re.findall(r"(?m)(?:^|`|\$ |-- |exec p2pmods )p2pmods ([a-z][^`|\n]*)", FILES["index.md"])
+    lines += re.findall(r"(?m)(?:^ *|`|\$ |-- |exec p2pmods )p2pmods ([a-z][^`|\n]*)", FILES["../server.md"])
     for line in lines:
         words = re.findall(r"[\w./-]+", line)
         command = app.commands[words[0]]

@@ -1,4 +1,4 @@
-# One server and an S3 server for its bucket. See index.md for the files that this needs.
+# One server and an S3 server for its bucket. See docs/server.md for the files that this needs.
 name: p2pmods
 
 x-keys: &keys

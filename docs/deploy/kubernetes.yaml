@@ -1,4 +1,4 @@
-# Two seeds that share a bucket. index.md shows how to create the three Secrets.
+# Two seeds that share a bucket. docs/server.md shows how to create the three Secrets.
 apiVersion: v1
 kind: ConfigMap
 metadata:

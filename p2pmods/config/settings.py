@@ -245,7 +245,7 @@ class Config:
         default=False,
         unset="`false`",
         meaning="If true, `listen` may be an address other than loopback, provided that there are named tokens, "
-        "`api_token` or `allow_anonymous`. The traffic is not encrypted. See [Docker](../guides/docker.md).",
+        "`api_token` or `allow_anonymous`. The traffic is not encrypted. See [Run a server](../server.md).",
     )
     api_token: str | None = setting(
         values.parse_token,
@@ -423,7 +423,7 @@ class Config:
         default=False,
         option=Flag("--seed", "", "Run as a seed: keep copies of the modules that peers download.", "off"),
         unset="`false`",
-        meaning="If true, the node is a [seed](../guides/seed.md). It copies the verified modules that its peers "
+        meaning="If true, the node is a [seed](../server.md). It copies the verified modules that its peers "
         "download, so that they stay available when those peers are offline.",
     )
     replicate: values.Replicate | None = setting(  # None means that each team's saved answer decides.
