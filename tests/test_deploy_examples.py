@@ -48,7 +48,7 @@ def test_every_command_and_flag_exists() -> None:
     assert len(lines) == 2
     lines += re.findall(r"(?m)(?:^ *|`|\$ |-- |exec p2pmods )p2pmods ([a-z][^`|\n]*)", FILES["../server.md"])
     for line in lines:
-        words = re.findall(r"[\w./-]+", line)
+        words = re.findall(r"[\w./-]+", line.partition(" -- ")[0])
         command = app.commands[words[0]]
         command = command.commands[words[1]] if hasattr(command, "commands") else command
         flags = {flag for option in command.get_params(command.context_class(command)) for flag in option.opts}
