@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.cli.app import app
-from tests.settings_section import SECTION
+from tests.reference_pages import GENERATED, SECTIONS, regenerated
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,7 +18,6 @@ REFERENCE = {page.stem: page.read_text("utf-8") for page in (ROOT / "docs" / "re
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "simulations").rglob("README.md")), *MANUAL]
 INTERFACE = (ROOT / "tests" / "interface.txt").read_text("utf-8")
-COMMANDS = list(app.commands)
 DIRECTORIES = (".ci", "docs", "p2pmods", "simulations", "tests")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 
@@ -62,24 +60,35 @@ def text_files() -> Iterator[tuple[Path, str]]:
                 continue
 
 
-def test_the_settings_reference_is_up_to_date() -> None:
-    assert SECTION in REFERENCE["settings"], "run `python -m tests.settings_section`"
+@pytest.mark.parametrize("page", sorted(REFERENCE))
+def test_the_generated_sections_of_the_reference_are_up_to_date(page: str) -> None:
+    assert REFERENCE[page] == regenerated(REFERENCE[page]), "run `python -m tests.reference_pages`"
 
 
-@pytest.mark.parametrize("command", COMMANDS)
-def test_the_reference_has_a_section_for_every_command(command: str) -> None:
-    assert f"\n### {command}\n" in REFERENCE["commands"]
+def test_the_reference_has_every_generated_section() -> None:
+    assert sorted(name for text in REFERENCE.values() for _, name in GENERATED.findall(text)) == sorted(SECTIONS)
+
+
+def test_the_reference_lists_every_command() -> None:
+    # `service run` is internal.
+    commands = re.findall(r"^command p2pmods (?!service run)(.+)$", INTERFACE, re.MULTILINE)
+    assert commands
+    assert [
+        name for name in commands if not re.search(rf"^\| `{name}[ `]", REFERENCE["commands"], re.MULTILINE)
+    ] == []
 
 
 @pytest.mark.parametrize(
     ("pattern", "pages"),
     [
         # --service and --with-parent are internal.
-        (r"^flag .* (--(?!help|service|with-parent)[\w-]+)$", ("commands", "settings")),
-        (r"^metric p2pmods_(\w+)", ("http",)),
-        (r"^json (?!/|config:|node\.json:).*\.([a-z0-9_-]+)$", ("json",)),
+        (r"^flag .* (-(?!-service|-with-parent)[\w-]+)$", ("commands", "settings")),
+        (r"^setting \w+ (\w+)", ("settings",)),
+        (r"^route \w+ /-/(?:api/v1/)?(?!absent|api)([\w-]+)", ("interfaces",)),
+        (r"^metric p2pmods_(\w+)", ("interfaces",)),
+        (r"^json (?!/|config:).*\.([a-z0-9_-]+)$", ("interfaces",)),
     ],
-    ids=["flags", "metrics", "JSON keys"],
+    ids=["flags", "settings", "routes", "metrics", "JSON keys"],
 )
 def test_the_reference_documents_the_whole_interface(pattern: str, pages: tuple[str, ...]) -> None:
     names = set(re.findall(pattern, INTERFACE, re.MULTILINE))

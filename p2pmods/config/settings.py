@@ -1,7 +1,7 @@
 """Declare every setting, once, as a field of `Config`.
 
 A setting's key in config.toml, its environment variable, its flag and its entry in the reference manual are all
-derived from that field. Run `python -m tests.settings_section` to regenerate the entries.
+derived from that field. Run `python -m tests.reference_pages` to regenerate the entries.
 """
 
 from __future__ import annotations
@@ -145,8 +145,8 @@ class Config:
         option=Flag("--data", "DIR", "", ""),  # Most commands get this flag from `data_option`.
         unset="`~/.local/share/p2pmods` on Linux, `~/Library/Application Support/p2pmods` on macOS, "
         "`%LOCALAPPDATA%\\p2pmods` on Windows",
-        meaning="The node keeps its cache, keys and other [files](files.md) in this directory. Commands use it to "
-        "find the running node.",
+        meaning="The node keeps its cache, keys and other [files](interfaces.md#files) in this directory. Commands "
+        "use it to find the running node.",
     )
     upstream: tuple[ProxyStep, ...] = setting(
         _parse_goproxy,
@@ -253,7 +253,7 @@ class Config:
         default=None,
         secret=True,
         unset="none",
-        meaning="If set, clients need this token or a named one for every [HTTP path](http.md) except `/`, "
+        meaning="If set, clients need this token or a named one for every [path](interfaces.md#http) except `/`, "
         "`/-/healthz`, `/-/readyz` and `/-/metrics`. They send it in the path, as a Bearer token or as a Basic "
         "password. It consists of 8 to 128 letters, digits, hyphens or underscores.",
     )

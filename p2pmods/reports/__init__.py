@@ -1,7 +1,7 @@
 """The shapes of all JSON reports, as TypedDicts: the control API's responses and the output of `--json`.
 
 Start with `status.py`. The node builds these reports and the commands read them, so mypy checks each key on both
-sides. The keys are a stable interface that `docs/reference/json.md` describes: add keys, but never rename one.
+sides. The keys are a stable interface that `docs/reference/interfaces.md` describes: add keys, never rename one.
 
 The other files are `alarms.py`, `mesh.py`, `modules.py`, `sessions.py`, `dashboard.py`, `cli_json_output.py` (reports
 that commands build without the node) and `common.py`. The same page explains keys such as `held` and `given`.

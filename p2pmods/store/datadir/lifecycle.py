@@ -123,7 +123,7 @@ class _DescriptorLock:
 
 
 _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows does not allow reading a locked file
-# Names that p2pmods creates in the data directory. docs/reference/files.md describes each.
+# Names that p2pmods creates in the data directory. docs/reference/interfaces.md describes each.
 _KNOWN_NAMES: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|rosters|swarms|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
