@@ -18,6 +18,7 @@ from p2pmods.concurrency.backoff import Backoff
 from p2pmods.concurrency.request_context import unattended
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.errors import StoreError
+from p2pmods.gomod.module import FileKind
 from p2pmods.gomod.semver import sort_key
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.protocol.replication.needs import Need
@@ -154,7 +155,8 @@ class Keeper:
             )
         finally:  # A success counts too, because the file may not reach the store.
             longest = self._limits.reread_interval if is_temporary else self._limits.max_missing_delay
-            delay = Backoff(4 * self._limits.poll_interval, longest).delay(count)
+            is_optional = key.kind is FileKind.INFO and not is_temporary  # No build needs it, and a mirror lacks it.
+            delay = longest if is_optional else Backoff(4 * self._limits.poll_interval, longest).delay(count)
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary)
 
     async def _fetch(self, key: FileKey, h1: str) -> None:

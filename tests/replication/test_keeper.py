@@ -92,6 +92,16 @@ async def test_failed_download_is_retried_without_an_entry_in_the_failures(world
     assert (await node.status())["failures"] == []
 
 
+async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world, cluster):
+    world.publish()
+    world.upstream.fault(".info", upstream_faults.status(404))
+    world.upstream.fault(".zip", upstream_faults.status(404), times=3)
+    node = await cluster.start("ann", replicate="own")
+    await add_project(world, node, WIDGET)
+    await wait_until(lambda: has(node, WIDGET))
+    assert world.asked(".info") == 1
+
+
 async def test_version_control_and_credential_commands_are_never_run(world, cluster, monkeypatch):
     world.publish()
     node, contexts = await cluster.start("ann", replicate="own"), []
