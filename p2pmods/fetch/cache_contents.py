@@ -116,7 +116,11 @@ class LocalFiles:
         return held | {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
 
     def _is_outside_store(self, key: FileKey, h1: str | None) -> bool:
-        return self.refusal(key) is None and (self._is_in_module_cache(key) or self._is_pinned(key, h1))
+        if self.refusal(key) is not None:
+            return False
+        # A stored file whose signers are no longer trusted is served like a pinned one.
+        is_stored = h1 is not None and (row := self._store.file_rows.get(key)) is not None and row.h1 == h1
+        return is_stored or self._is_in_module_cache(key) or self._is_pinned(key, h1)
 
     def _is_in_module_cache(self, key: FileKey) -> bool:
         return self.module_cache is not None and self.module_cache.find(key) is not None

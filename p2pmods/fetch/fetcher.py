@@ -227,6 +227,8 @@ class Fetcher:
                     if stored.source.kind is SourceKind.PEER and not cached_only:
                         self._prover.store_record(key)
                     return self._ingester.from_store(stored)
+                if stored is not None and h1 is not None and stored.h1 == h1:  # It needs no signer for this client.
+                    return replace(self._ingester.from_store(stored), cacheable=False)
             # `go` asks for two files at a time, so a search that only finds a prefetched file would slow it down.
             bucket = None if key in self._prefetching else self._sources.bucket
             if bucket is not None and h1 is not None and (deferred := bucket.deferred.get(key, h1)) is not None:

@@ -89,7 +89,5 @@ class Inventory:
             return None
         key, store = need.key, self._store
         row = store.file_rows.get(key)
-        size = (
-            row.size if row and row.h1 == need.h1 and store.is_still_trusted(row) else store.pinned.size(key, need.h1)
-        )
+        size = row.size if row and row.h1 == need.h1 else store.pinned.size(key, need.h1)
         return None if size is None else KeptFile(size, False)

@@ -10,6 +10,7 @@ this exchange. That covers a new member, a CI job, and a member that was offline
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
 from functools import partial
@@ -55,6 +56,7 @@ MAX_PEERS: Final = 1024  # nodes whose last exchange is remembered
 # Seconds after its start for which a node that needs the document waits for it: if no address responds, and at most.
 MIN_CONTACT_WAIT: Final = 2.0
 MAX_CONTACT_WAIT: Final = 8.0
+SECOND_ANSWER_WAIT: Final = 0.25  # seconds; the first node to answer may be behind, or may have been removed
 
 log = structlog.get_logger()
 
@@ -146,11 +148,16 @@ class DocumentSync:
 
     async def wait_for_contact(self) -> None:
         """Wait until the node has exchanged the document with a member, unless none seems to be online."""
-        while not self.is_current and (mesh := self._mesh) is not None and (team := self._team) is not None:
+        answered_at = math.inf
+        while not self.is_current or answered_at < math.inf:
+            if (mesh := self._mesh) is None or (team := self._team) is None:
+                return
             is_trying = self._busy or len(mesh.unreachable_addresses) < len(team.peers)
-            if trio.current_time() >= mesh.created_at + (MAX_CONTACT_WAIT if is_trying else MIN_CONTACT_WAIT):
-                break
+            deadline = mesh.created_at + (MAX_CONTACT_WAIT if is_trying else MIN_CONTACT_WAIT)
+            if trio.current_time() >= min(deadline, math.inf if self._busy else answered_at + SECOND_ANSWER_WAIT):
+                return
             await trio.sleep(ROTATION_POLL_INTERVAL)
+            answered_at = min(answered_at, trio.current_time() if self.is_current else math.inf)
 
     async def exchange_with_all(self) -> dict[str, str | None]:
         """Exchange the document with the online members now. Return the reason for each failure, or None."""
@@ -358,7 +365,7 @@ class DocumentSync:
         def admit(document: Document) -> Document:
             if node in document.members:
                 return document
-            if own_id not in document.members:
+            if own_id not in document.members or any(item.code == REJECTED for item in self.refusals.values()):
                 raise Refusal("this node is not a member", NOT_READY)
             ticket = check_claim(document, node, request.claim, clock=request.clock, now=int(time.time()))
             if ticket.body.label or node in document.admitted or request.claim is None:

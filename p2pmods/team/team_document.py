@@ -96,7 +96,9 @@ class TeamDocument:
                 await trio.to_thread.run_sync(self._log_changes, old, new)
 
     def _to_saved(self, document: Document, secret: bytes | None) -> SavedDocument:
-        removed = frozenset(node for node, seat in document.seats.items() if seat.standing == Standing.REMOVED)
+        # A key whose admission a removal has voided has no seat, so only this node knows that it was once trusted.
+        known = {*document.seats, *self.current.seats, *(() if self.saved is None else self.saved.removed)}
+        removed = frozenset(node for node in known if not document.may_sign(node))
         saved = SavedDocument(
             self.name, self.team_id, encode_entries(document.entries.values()), secret, "", "", removed
         )

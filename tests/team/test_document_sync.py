@@ -24,8 +24,10 @@ from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import read_audit
 from p2pmods.team import document_sync
 from tests.mesh.test_private_swarms import OFFICE, address, get_zip, wait_members
-from tests.mesh.transfer.test_by_hash import fill_module_cache
+from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
+from tests.projects.samples import add_project, make_quick
+from tests.replication.test_team import LIB
 from tests.team.test_secret_rotation import saved_team, team_mesh
 from tests.world import WIDGET
 
@@ -177,6 +179,7 @@ async def test_removed_machine_reaches_an_offline_member_first_and_still_ends_up
     bob = await start(cluster, "bob")
     await wait_until(lambda: team_mesh(cy).swarm == team_mesh(bob).swarm)
     await wait_whole(await start(cluster, "ann"), bob, cy)
+    assert cy.node.swarms._rules.teams.removed == {eve.node_id, mallory.node_id}
     for outsider in (eve, mallory):
         await wait_until(lambda: not any(outsider.node_id in mesh.links.linked() for mesh in cy.node.swarms.meshes()))  # noqa: B023
         assert saved_team(outsider).secret == old
@@ -197,6 +200,15 @@ async def test_removed_machine_cannot_capture_a_newcomer(cluster):
     await wait_until(lambda: bob.node_id in sync(eve)._told and not sync(bob)._busy)
     assert (await membership(bob))["state"] == "pending"
     assert saved_team(bob).secret == parse_invite(text).secret
+
+
+async def test_machine_that_knows_of_its_removal_serves_no_ci_job(cluster):
+    ann, eve, _ = await create(cluster, "eve")
+    value = await invite(ann, label="ci")
+    await remove(ann, "eve")
+    await wait_state(eve, "refused")
+    await cluster.stop(ann)
+    assert not (await membership(await start(cluster, "job", swarm=value)))["is_current"]
 
 
 async def test_simultaneous_removals_end_with_one_secret_that_neither_machine_has(cluster):
@@ -385,3 +397,25 @@ async def test_entrance_serves_nothing_without_a_ticket(cluster):
     with pytest.raises(PeerError):
         await sync(eve)._entrance.ask(ann.node_id, NewSecret(new_secret(), None, ()), 10)
     assert (saved_team(eve).secret, sync(eve).document.saved) == (invited.secret, None)
+
+
+async def test_removed_members_projects_and_signatures_stop_counting(world, cluster):
+    make_quick(world)
+    world.publish(LIB, recorded=False)
+    private = {"no_proxy": "", "no_sumdb": "corp.example", "replicate": "team"}
+    ann, text = await create(cluster, patterns="corp.example", **private)
+    eve = await start(cluster, "eve", **private)
+    await join(eve, text)
+    await wait_whole(ann, eve)
+    for kind in ("mod", "zip"):
+        assert (await eve.file(LIB, kind)).status_code == 200
+    world.upstream.remove(LIB)
+    await eve.node.commands.wait_written()
+    assert (await ann.file(LIB, "zip")).status_code == 200
+    await add_project(world, eve, LIB)
+    await wait_until(lambda: ann.node.commands.projects.announced("office").get(eve.node_id))
+
+    await remove(ann, "eve")
+    await wait_until(lambda: eve.node_id not in ann.node.commands.projects.announced("office"))
+    assert (await ann.file(LIB, "zip")).status_code != 200
+    assert (await (await command(ann, go_sum(world, LIB)))(LIB, "zip")).status_code == 200
