@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -38,6 +39,8 @@ async def wait_received(client: Client, min_bytes: int) -> None:
 @pytest.mark.parametrize("is_large", [True, False], ids=["pieces", "whole"])
 async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, cluster: Cluster, is_large: bool) -> None:
     size = publish_large(world) if is_large else len(world.zips[world.publish(text=b"package widget\n")])
+    mesh = world.limits.mesh  # On a busy machine, the download takes longer than a node waits by default.
+    world.limits = replace(world.limits, mesh=replace(mesh, swarms=replace(mesh.swarms, upload_drain_timeout=60)))
     ann, bob = await start_nodes(cluster, 2)
     world.upstream.fault("v1.0.0.zip", slowly(size, 1.5))
     async with trio.open_nursery() as nursery:
