@@ -51,7 +51,7 @@ def basic_credentials(headers: Headers) -> tuple[str, str]:
         name, _, password = b64decode(encoded.strip(), validate=True).decode().partition(":")
     except (binascii.Error, ValueError):
         return "", ""
-    return (name, password) if scheme.lower() == "basic" else ("", "")
+    return (name, password.strip()) if scheme.lower() == "basic" else ("", "")
 
 
 def sent_secret(headers: Headers) -> str:

@@ -23,7 +23,7 @@ def read_publish_token(data: Path) -> str | None:
         token = read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda table: table["token"])
     except BrokenFile:
         return None
-    return token if isinstance(token, str) and token else None
+    return token.strip() or None if isinstance(token, str) else None
 
 
 def ensure_publish_token(data: Path) -> str:

@@ -44,6 +44,10 @@ class RawValue:
     raw: object
     origin: str
 
+    def __post_init__(self) -> None:
+        if isinstance(self.raw, str):  # A value that comes from a file, such as a mounted secret, ends in a newline.
+            object.__setattr__(self, "raw", self.raw.rstrip("\r\n"))
+
 
 class InvalidSetting(UsageError):
     """The value of the setting `key` is invalid."""

@@ -35,16 +35,17 @@ _TRUE: Final = frozenset({"true", "on", "1", "yes"})
 _FALSE: Final = frozenset({"false", "off", "0", "no"})
 _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{8,128}")
-_RATE: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([kmg])(b|bit)(/s|ps)?", re.IGNORECASE | re.ASCII)
-_SCALES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
-_SIZE: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([mgt])b")
-_SIZES: Final = {"m": 1e6, "g": 1e9, "t": 1e12}
+_RATE: Final = re.compile(
+    r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([kmgt]i?)(b|bit|(?<=i))(/s|ps)?", re.IGNORECASE | re.ASCII
+)
+_SIZE: Final = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,3})?) ?([kmgt]i?)(?:b|(?<=i))")
+_SCALES: Final = {"k": 1e3, "m": 1e6, "g": 1e9, "t": 1e12, "ki": 2**10, "mi": 2**20, "gi": 2**30, "ti": 2**40}
 _SHARE: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3})?) ?%")
 MIN_PERCENT: Final = 1
 _DAYS: Final = re.compile(r"([0-9]{1,3}) ?(?:(d)(?:ays?)?|w(?:eeks?)?)")
 MAX_COOLDOWN_DAYS: Final = 365  # days
 _NODE_ID: Final = re.compile(r"[a-z2-7]{52}")
-_SWARM_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+SWARM_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _SWARM_SECRET: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 
@@ -261,7 +262,7 @@ def parse_variable_names(raw: object) -> tuple[str, ...]:
 
 def parse_token(raw: object) -> str:
     """Parse a token of letters, digits, `-` and `_`, which is safe and unambiguous in a URL path."""
-    text = parse_text(raw)
+    text = parse_text(raw).strip()
     if not _TOKEN.fullmatch(text) or text == "cached-only":
         raise ValueError("unrecognized format")
     return text
@@ -275,7 +276,7 @@ def parse_swarm(raw: object) -> SwarmSetting:
         return PUBLIC_SWARM
     if not colon or name == "public" or not _SWARM_SECRET.fullmatch(secret):
         raise ValueError("unrecognized format")
-    if not _SWARM_NAME.fullmatch(name):
+    if not SWARM_NAME.fullmatch(name):
         raise ValueError("a team name must be at most 63 lowercase letters, digits or hyphens")
     return SwarmSetting(name, bytes.fromhex(secret))
 
@@ -308,7 +309,7 @@ def parse_name(raw: object) -> str | None:
 
 
 def parse_upload_limit(raw: object) -> UploadLimit:
-    """Parse `auto`, `off` (or TOML's `false`), or a rate per second in bits (`50Mb`) or bytes (`6MB`)."""
+    """Parse `auto`, `off` (or TOML's `false`), or a rate per second in bits (`50Mb`) or bytes (`6MB`, `6Mi`)."""
     text = "off" if raw is False else parse_text(raw).strip()
     if text.lower() in ("auto", "off"):
         return UploadLimit(None, is_automatic=text.lower() == "auto")
@@ -318,7 +319,7 @@ def parse_upload_limit(raw: object) -> UploadLimit:
     amount = float(match[1]) * _SCALES[match[2].lower()]
     rate = amount / 8 if _means_bits(match) else amount
     # Earlier releases read every `b` as bytes. A value that they accepted is raised to the minimum, not rejected.
-    if (amount if len(match[3]) == 1 else rate) < MIN_UPLOAD_RATE:
+    if (amount if len(match[3]) <= 1 else rate) < MIN_UPLOAD_RATE:
         raise ValueError(
             f"below the minimum of 64 kB/s\nhint: use a higher rate, or stop uploads with `{suggest('pause')}`"
         )
@@ -328,13 +329,13 @@ def parse_upload_limit(raw: object) -> UploadLimit:
 def _means_bits(rate: re.Match[str]) -> bool:
     """Return whether a rate is in bits, as `Mbit`, `Mb` and `mbps` are. `MB` and the ambiguous `mb` are bytes."""
     _, prefix, unit, per_second = rate.groups()
-    return unit.lower() == "bit" or (unit == "b" and (prefix.isupper() or per_second == "ps"))
+    return unit.lower() == "bit" or (unit == "b" and (prefix[0].isupper() or per_second == "ps"))
 
 
 def unit_warning(text: str, *, is_rate: bool) -> str | None:
     """Return a warning if a valid rate or size may not mean what its author intended, and None otherwise."""
     if not is_rate:
-        size = re.fullmatch(r"([0-9.]+) ?([MGT])b", text)
+        size = re.fullmatch(r"([0-9.]+) ?([KMGT]i?)b", text)
         return size and f"is read as bytes, not bits\nhint: write {size[1]}{size[2]}B to confirm this"
     match = _RATE.fullmatch(text)
     if match is None:
@@ -344,7 +345,7 @@ def unit_warning(text: str, *, is_rate: bool) -> str | None:
         is_raised = float(number) * _SCALES[prefix.lower()] / 8 < MIN_UPLOAD_RATE
         return "is below the minimum, so 512kbit applies\nhint: write 512kbit or more" if is_raised else None
     if unit == "b" or per_second == "PS":
-        scaled = number + prefix.upper()
+        scaled = number + prefix.capitalize()
         return (
             f"is ambiguous and is read as bytes per second\nhint: write {scaled}B for bytes or {scaled}bit for bits"
         )
@@ -352,11 +353,11 @@ def unit_warning(text: str, *, is_rate: bool) -> str | None:
 
 
 def parse_size(raw: object) -> int:
-    """Parse a size such as `500GB` or `1.5TB`, and return it in bytes."""
+    """Parse a size such as `500GB`, `1.5TB`, `15GiB` or `15Gi`, and return it in bytes."""
     match = _SIZE.fullmatch(parse_text(raw).strip().lower())
     if match is None:
         raise ValueError("unrecognized format")
-    size = int(float(match[1]) * _SIZES[match[2]])
+    size = int(float(match[1]) * _SCALES[match[2]])
     if size < MIN_DISK_LIMIT:
         raise ValueError("below the minimum of 1GB")
     return size
