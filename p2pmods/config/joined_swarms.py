@@ -28,6 +28,7 @@ from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_
 from p2pmods.config.tickets import Ticket
 from p2pmods.config.values import (
     PUBLIC_SWARM,
+    SWARM_NAME,
     Address,
     SwarmSetting,
     parse_hosts,
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.patterns import Patterns
 
 FILE_NAME: Final = "swarms.json"
+TEAM_DIRECTORY: Final = "rosters"  # It has each team's roster, document and catalogs, as KIND-NAME.json.
 MAX_SWARMS: Final = 16  # Each team has its own port, sockets and tasks.
 MAX_ADDRESSES: Final = 4  # peer addresses in an invite
 MAX_TICKET_ADDRESSES: Final = 8  # Any member redeems a ticket, so it lists several.
@@ -66,8 +68,8 @@ _ADDRESS_SIZES: Final = (6, 18)  # bytes in an IPv4 and an IPv6 address, includi
 _COMMAND_PREFIX: Final = re.compile(r".*\b(?:swarm|p2pmods(?:\.exe)?)\s+join\s+", re.DOTALL)
 # Characters that pasting adds: spaces, quotes, email quoting, emphasis and final punctuation.
 _PASTE_NOISE: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
-# Unicode categories of quotation marks and zero-width characters.
-_IGNORED_CATEGORIES: Final = ("Cf", "Pi", "Pf", "Ps")
+# Unicode categories of zero-width characters, quotation marks and brackets.
+_IGNORED_CATEGORIES: Final = ("Cf", "Pi", "Pf", "Ps", "Pe")
 INVALID_INVITE_MESSAGE: Final = (
     "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
 )
@@ -210,7 +212,7 @@ def format_invite(swarm: PrivateSwarm) -> str:
 
 
 def parse_invite(pasted: str) -> PrivateSwarm:
-    """Parse a pasted invite, which may be quoted, split over several lines, or part of the whole command.
+    """Parse a pasted invite, which may be in quotes or brackets, split over lines, or part of the whole command.
 
     `NAME:SECRET`, as in the `swarm` setting, is also accepted. Raises UserError.
     """
@@ -230,7 +232,7 @@ def parse_invite(pasted: str) -> PrivateSwarm:
 
 def parse_swarm_setting(raw: object) -> SwarmSetting:
     """Parse the `swarm` setting: `public`, `NAME:SECRET` or an invite. Raises ValueError."""
-    text = parse_text(raw.strip() if isinstance(raw, str) else raw)
+    text = parse_text(" ".join(raw.split()) if isinstance(raw, str) else raw)
     # A mistyped NAME:SECRET is not reported as a damaged invite.
     if re.fullmatch(r"[^:]*(:[0-9a-fA-F]*)?", text):
         return parse_swarm(text)
@@ -299,6 +301,10 @@ class Memberships:
 
     The node cannot edit its settings when the team in `setting` rotates its secret. It saves the current secret as
     `successor` instead, which overrides any setting whose secret has its fingerprint in `replaced`.
+
+    `setting_team` names the team that the setting had when a node last ran with one. It keeps a node that starts
+    without the setting out of the public swarm. It is "" once the user has rejoined that, and None if there was no
+    such team.
     """
 
     setting: SwarmSetting = PUBLIC_SWARM
@@ -306,11 +312,27 @@ class Memberships:
     public_choice: bool | None = None
     successor: bytes | None = field(default=None, repr=False)
     replaced: tuple[str, ...] = ()
+    setting_team: str | None = None
+    is_public_set: bool = field(default=False, compare=False)  # whether the setting is `public` explicitly
 
     @property
     def public(self) -> bool:
         """Whether the user wants the node to be in the public swarm."""
-        return self.setting.secret is None if self.public_choice is None else self.public_choice
+        if self.public_choice is not None:
+            return self.public_choice
+        return self.setting.secret is None and (self.is_public_set or not self.setting_team)
+
+    @property
+    def unset_team(self) -> Problem | None:
+        """Why the node is neither in `setting_team` nor in the public swarm, unless the user has chosen that."""
+        name = self.setting_team
+        if self.public or self.public_choice is False or self.configured or not name or name in self.joined:
+            return None
+        return Problem(
+            f"this data directory was used for team {name}, but P2PMODS_SWARM is not set, so the node stays out of "
+            "the public swarm",
+            f"set P2PMODS_SWARM to the team's invite, or join the public swarm with `{suggest('swarm join public')}`",
+        )
 
     @property
     def configured(self) -> PrivateSwarm | None:
@@ -358,7 +380,9 @@ class Memberships:
         Rejoining only withdraws the earlier choice, so that a team that is put in the setting later still replaces
         the public swarm.
         """
-        return replace(self, public_choice=None if is_member and self.setting.secret is None else is_member)
+        if is_member and self.setting.secret is None:
+            return replace(self, public_choice=None, setting_team=self.setting_team and "")
+        return replace(self, public_choice=is_member)
 
     def with_team(self, new: PrivateSwarm) -> Memberships:
         """Return the memberships after joining `new`.
@@ -418,6 +442,8 @@ class Memberships:
         table: dict[str, Any] = {"swarms": [swarm.to_json() for swarm in self.joined.values()]}
         if self.public_choice is not None:
             table["public"] = self.public_choice
+        if self.setting_team is not None:
+            table["setting_team"] = self.setting_team
         if self.successor is not None:
             table["rotated"] = {"secret": self.successor.hex(), "replaces": self.replaced}
         try:
@@ -438,10 +464,30 @@ class Memberships:
             teams, public = [PrivateSwarm.from_json(team) for team in table["swarms"]], table.get("public")
             if len(teams) > MAX_SWARMS or not isinstance(public, bool | None):
                 raise ValueError("too many teams, or an invalid choice")
-            return cls(setting, {team.name: team for team in teams}, public, *_parse_rotated(table.get("rotated")))
+            if (name := table.get("setting_team")) not in (None, "") and not _is_team_name(name):
+                raise ValueError("invalid team name")
+            rotated = _parse_rotated(table.get("rotated"))
+            return cls(setting, {team.name: team for team in teams}, public, *rotated, name)
 
         hint = "delete it, then join your teams again"
-        return read_json(data / FILE_NAME, MAX_FILE_SIZE, parse, hint=hint) or cls(setting)
+        saved = read_json(data / FILE_NAME, MAX_FILE_SIZE, parse, hint=hint) or cls(setting)
+        if saved.setting_team is not None or setting.secret is not None:
+            return saved
+        # Earlier releases did not save the name. Leaving a team deletes its files, so any others are the setting's.
+        names = sorted(path.stem.partition("-")[2] for path in _team_files(data))
+        others = (name for name in names if name not in saved.joined and _is_team_name(name))
+        return replace(saved, setting_team=next(others, None))
+
+
+def _team_files(data: Path) -> list[Path]:
+    try:
+        return list((data / TEAM_DIRECTORY).glob("*-*.json"))
+    except OSError:
+        return []
+
+
+def _is_team_name(name: object) -> bool:
+    return isinstance(name, str) and SWARM_NAME.fullmatch(name) is not None
 
 
 def _parse_rotated(table: object) -> tuple[bytes | None, tuple[str, ...]]:
@@ -466,11 +512,15 @@ class _Settings(Protocol):
     def data(self) -> Path: ...
     @property
     def swarm(self) -> SwarmSetting: ...
+    @property
+    def origins(self) -> Mapping[str, str]: ...
 
 
 def read_memberships(config: _Settings) -> Memberships:
     """Return the swarms that the node with these settings is a member of. Raises UserError."""
-    return Memberships.read(config.data, config.swarm)
+    saved = Memberships.read(config.data, config.swarm)
+    is_chosen = config.swarm.secret is None and config.origins["swarm"] != "default"
+    return replace(saved, is_public_set=is_chosen)
 
 
 def read_joined_swarms(data: Path) -> dict[str, PrivateSwarm]:

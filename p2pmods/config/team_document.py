@@ -10,6 +10,7 @@ import base64
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.config.joined_swarms import TEAM_DIRECTORY
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.policy.team_policy import TeamPolicy, parse_policy
 from p2pmods.system.state_files import BrokenFile, read_json
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.joined_swarms import PrivateSwarm
 
-DIRECTORY: Final = "rosters"
+DIRECTORY: Final = TEAM_DIRECTORY
 MAX_FILE_SIZE: Final = 16 << 20  # bytes
 
 

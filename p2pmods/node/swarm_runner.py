@@ -77,6 +77,8 @@ def mesh_problem(config: Config, memberships: Memberships | None = None) -> Prob
         return problem_of(error) if config.swarm.secret is None else None
     if memberships.teams:
         return None
+    if problem := memberships.unset_team:
+        return problem
     if has_custom_sumdb(config):
         return Problem(CUSTOM_SUMDB, f"create a team with `{suggest('team create NAME')}`, or join one")
     if not memberships.public:

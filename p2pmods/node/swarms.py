@@ -259,6 +259,10 @@ class Swarms:
         """Start the meshes of all swarms."""
         if self._damage is not None:
             log.warning("failed to load teams; not joining them or the public swarm", reason=str(self._damage))
+        elif self._parts is not None and (problem := self._memberships.unset_team):
+            log.warning(problem.text, hint=problem.hint)
+        elif (team := self._memberships.configured) is not None and team.name != self._memberships.setting_team:
+            await self._remember_setting(team.name)
         if patterns := self._config.swarm.patterns:
             # The team's modules stay cached, so their paths must stay private if a later start lacks the setting.
             await trio.to_thread.run_sync(self._privacy.remember, [PrivateLists(no_sumdb=patterns)])
@@ -270,6 +274,14 @@ class Swarms:
             await self._update_meshes()
         await self.rotation.start()
         await self._administered.wait_for_policy(self._memberships.configured)
+
+    async def _remember_setting(self, name: str) -> None:
+        """Save the name of the setting's team, but not its secret. See `Memberships.setting_team`."""
+        self._memberships = replace(self._memberships, setting_team=name)
+        try:
+            await trio.to_thread.run_sync(self._memberships.write, self._config.data)
+        except UserError as error:
+            log.warning("failed to save the name of the team", reason=str(error))
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join a team and save it for future starts. Raises UserError.

@@ -193,7 +193,7 @@ def test_crafted_invite_is_rejected(body: bytes) -> None:
 
 def test_invite_from_a_newer_release_is_reported_as_such() -> None:
     with pytest.raises(UserError, match="newer version"):
-        parse_invite(invite_with_body(b"\x03" + bytes(40)))
+        parse_invite(invite_with_body(b"\x7f" + bytes(40)))
 
 
 def test_oversized_invite_is_rejected() -> None:
