@@ -22,6 +22,7 @@ READ_METHODS = ("GET", "HEAD")
 
 
 _PORT = re.compile(r"(?<!:):[0-9]{1,5}\Z")
+_ZONE = re.compile(r"%[^%\]]*\]\Z")  # the interface of a link-local IPv6 address, which some clients omit
 
 
 def allowed_hosts(extra_hosts: Iterable[str] = ()) -> frozenset[str]:
@@ -39,7 +40,7 @@ def is_host_allowed(host: str | None, allowed: frozenset[str]) -> bool:
 
 
 def _host_name(host: str) -> str:
-    return _PORT.sub("", host).lower()
+    return _ZONE.sub("]", _PORT.sub("", host)).lower()
 
 
 _ADDRESS_AND_PORT = re.compile(r"(?:([0-9.]+)|\[([0-9A-Fa-f.]*:[0-9A-Fa-f:.]*)\])(?::[0-9]{1,5})?\Z")

@@ -131,7 +131,9 @@ async def accept_from(
 
 def listener_url(listener: socket.socket, scheme: str = "http") -> str:
     """Return the `http://host:port` at which this machine reaches `listener`: loopback if it is on all interfaces."""
-    host, port = listener.getsockname()[:2]
+    host, port, *ipv6 = listener.getsockname()
+    if ipv6 and ipv6[1]:  # A link-local address needs its interface.
+        host = f"{host}%25{ipv6[1]}"
     return f"{scheme}://{address(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
 
 

@@ -1,4 +1,4 @@
-"""Find the node that is running on a data directory, and call its control API over loopback."""
+"""Find the node that is running on a data directory, and call its control API."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import sys
 from base64 import b64encode
 from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Any, Final
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.older_nodes import add_codes
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 MAX_RESPONSE_SIZE: Final = 256 << 20  # Bytes. `check` needs far less for 100,000 modules.
 UPLOAD_BLOCK_SIZE: Final = 256 << 10  # Bytes of an upload that are sent at a time.
 MAX_PID: Final = 2**31 - 1  # The largest C int, which is what kill(2) accepts.
+_ZONE: Final = re.compile(r"%25[0-9]+(?=\])")  # The interface of a link-local IPv6 address.
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,7 @@ class RunningNode(TypedClient):
     outlives_command: bool = True  # False if this command started the node only for its own use.
 
     def __post_init__(self) -> None:
-        if not 0 <= self.pid <= MAX_PID or parse_url(self.api).scheme != "http":
+        if not 0 <= self.pid <= MAX_PID or parse_url(_ZONE.sub("", self.api)).scheme != "http":
             raise ValueError("invalid process ID or node address")
         if not all(text.isascii() and text.isprintable() for text in (self.api, self.token)):
             raise ValueError("invalid characters in the address or token")
@@ -216,7 +218,7 @@ def _open_response(
     """Send a request and yield the response, whose body can be read inside the block. Raises OSError on failure."""
     parts = urlsplit(base)
     connection = http.client.HTTPConnection(
-        parts.hostname or "", parts.port, timeout=timeout, blocksize=UPLOAD_BLOCK_SIZE
+        unquote(parts.hostname or ""), parts.port, timeout=timeout, blocksize=UPLOAD_BLOCK_SIZE
     )
     try:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # The node may reject an upload early.
