@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.authentication import sent_secret
+from p2pmods.api.authentication import ANONYMOUS, sent_secret
 from p2pmods.api.dashboard import STATIC_FILES, static_response
 from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, unshared
 from p2pmods.api.prefix_searches import PrefixSearches
@@ -14,7 +15,7 @@ from p2pmods.api.routes import CACHED_ONLY, BadRoute, FileRoute, NodeRoute, Sumd
 from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.errors import MalformedData, printable
-from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_read, is_same_origin
+from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_ip_literal, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
 from p2pmods.projects.sessions import Access, SessionRegistry
 
@@ -40,6 +41,14 @@ _ALLOW: Final = ("Allow", "GET, HEAD")
 _NOT_TOKENS: Final = ("", "-", "sumdb", CACHED_ONLY)
 
 
+class Listener(StrEnum):
+    """The kinds of listener. Only the first has the control API, the dashboard and sessions."""
+
+    HTTP = "http"
+    HTTPS = "https"
+    DOCKER = "docker"  # A client without a token gets public modules.
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Apis:
     """The parts of the API to which `App` dispatches requests."""
@@ -62,14 +71,14 @@ class App:
         authenticator: Authenticator,
         hosts: frozenset[str],
         *,
-        is_tls: bool,
+        listener: Listener,
         needs_credential: bool,
         record_request: Callable[[str], None],
     ) -> None:
         """`record_request` is called with each requested module path, before any source is contacted.
 
         It is not called for a cached file that is served before its client has been identified, or for a remote
-        client. With `is_tls`, this serves the HTTPS listener, which has no control API, dashboard or sessions.
+        client.
         """
         self._sessions = sessions
         self._go_sessions = go_sessions
@@ -81,13 +90,17 @@ class App:
         self._authenticator = authenticator
         self._hosts = hosts
         self._searches = PrefixSearches()
-        self._is_tls = is_tls
+        self._listener = listener
+        self._is_main = listener is Listener.HTTP
         self._default_access = None if needs_credential else Access()
         self._record_request = record_request
 
     def admit(self, headers: Headers) -> Response | None:
         """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
         if is_host_allowed(headers.get("host"), self._hosts):
+            return None
+        # The bridge's address may change. DNS rebinding needs a name, so any address is safe.
+        if self._listener is Listener.DOCKER and is_ip_literal(headers.get("host", "")):
             return None
         host = printable(headers.get("host", ""))
         return text(
@@ -106,7 +119,7 @@ class App:
         """
         if method == "PUT" and is_upload(path):
             return self._publishing.receive(headers)
-        if self._is_tls or method != "POST" or not path.startswith("/-/api/"):
+        if not self._is_main or method != "POST" or not path.startswith("/-/api/"):
             return 0
         return MAX_CONTROL_BODY if self._control.is_authorized(headers) else MAX_UNAUTHENTICATED_BODY
 
@@ -127,18 +140,20 @@ class App:
 
     async def handle(self, request: Request) -> Response:
         """Respond to a request that has passed `admit`."""
-        if request.path in STATIC_FILES and is_read(request.method) and not self._is_tls:
+        if request.path in STATIC_FILES and is_read(request.method) and self._is_main:
             return static_response(request.path)
         access, path = self._authenticate(request.path, request.headers)
         if request.method == "PUT" and is_upload(path):
             with client_waits(is_offline=access is not None and access.is_offline):
                 return await self._publishing.respond(request)
         if path.startswith("/-/") or path == "/-":
-            return text(404, "not found") if self._is_tls else await self._control.respond(request, path)
+            return await self._control.respond(request, path) if self._is_main else text(404, "not found")
         if not is_same_origin(request.headers):
             return text(403, "cross-origin requests are not allowed")
         if access is None:
-            return self._authenticator.refusal(request.headers, request.client, is_tls=self._is_tls)
+            return self._authenticator.refusal(
+                request.headers, request.client, is_tls=self._listener is Listener.HTTPS
+            )
         response = await self._proxy(request, access, path)
         # Only a public file is the same for every client of a server.
         is_shareable = access.token_name is None and response.header("etag") is not None
@@ -194,12 +209,14 @@ class App:
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its token."""
         candidate, rest = _split_token(path)
-        is_remote = self._is_tls or self._authenticator.is_remote(headers)
+        is_remote = not self._is_main or self._authenticator.is_remote(headers)
         if candidate:
             access = self._authenticator.find(candidate) if is_remote else self._sessions.find(candidate)
             # A named token does not belong in the path, which `go` prints in its error messages.
             if access is not None and (not is_remote or access.token_name == API_TOKEN_NAME):
                 return access, rest
+        if self._listener is Listener.DOCKER and "authorization" not in headers:
+            return ANONYMOUS, path
         return self._authenticator.access(headers, None if is_remote else self._default_access), path
 
 

@@ -58,7 +58,7 @@ def _failure_reason(status: int | None) -> str:
 class Metrics:
     """The node's metrics. Each field is a component, or a function that returns its current statistics.
 
-    `servers` is keyed by scheme. `unstored` counts the files that were served but not cached.
+    `servers` is keyed by listener. `unstored` counts the files that were served but not cached.
     """
 
     commands: StoreCommands

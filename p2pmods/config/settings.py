@@ -266,6 +266,16 @@ class Config:
         meaning="The node accepts these names or addresses on any port in a request's `Host` header, in addition to "
         "`127.0.0.1`, `[::1]` and `localhost`.",
     )
+    docker: bool = setting(
+        values.parse_bool,
+        _BOOL,
+        default=False,
+        option=Flag("--docker", "", "Serve public modules to Docker containers on Linux.", "off"),
+        unset="`false`",
+        meaning="If true, the node also serves the containers on Docker's default bridge on Linux, at the address of "
+        "`docker0` and the port of `listen`. Without a token, they get only public modules. They never reach the "
+        "dashboard or the control API.",
+    )
     tls_cert: Path | None = setting(
         values.parse_path_or_off,
         "the path of a PEM file",
@@ -454,7 +464,8 @@ class Config:
         ),
         unset="`auto`: 10 GB or 10% of the file system, whichever is smaller; for a seed, 100 GB or 50%",
         meaning="The node [evicts modules](../node.md#disk-space) to keep its cache within this limit. The value "
-        "is a size of at least `1GB`, a share of the file system from `1%` to `100%`, or `off` for no limit.",
+        "is a size of at least `1GB`, such as `20GB`, `15GiB` or `15Gi`, a share of the file system from `1%` to "
+        "`100%`, or `off` for no limit.",
     )
     cooldown: int = setting(  # in days; 0 means off
         values.parse_cooldown,
@@ -495,7 +506,7 @@ class Config:
             "public",
         ),
         secret=True,
-        unset="`public`",
+        unset="`public`, but no swarm if the data directory has been used for a team through this setting",
         meaning="With an invite, the node joins that [team](../teams.md) instead of the public swarm. "
         "`NAME:SECRET` works too, but has no addresses and shares no private modules: the name consists of lowercase "
         "letters, digits and hyphens, and the secret of 64 hex digits. Prefer the environment variable or "

@@ -111,6 +111,7 @@ class Server:
             tls=None if tls is None else TlsAcceptor(tls),
         )
         self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
+        self._connection_tasks: Tasks | None = None  # set by `run`
         self._stopped = trio.Event()
         self._all_closed = trio.lowlevel.ParkingLot()
         self._first_opened = trio.lowlevel.ParkingLot()
@@ -138,15 +139,26 @@ class Server:
         self._context.clock = trio.current_time()
         async with trio.open_nursery() as nursery:
             connections: Tasks = await nursery.start(self._run_connection_nursery)
+            self._connection_tasks = connections
             try:
                 async with trio.open_nursery() as accepting:
                     for listener in sockets:
                         accepting.start_soon(self._accept, listener, connections)
                     task_status.started()
+                    await trio.sleep_forever()  # There may be no listener yet.
             finally:
                 for listener in sockets:
                     listener.close()
                 self._stop()
+
+    async def serve_also(self, listener: socket.socket, is_client: Callable[[str], bool]) -> None:
+        """Accept connections from one more listener until canceled, and then close it. `run` must be running.
+
+        A connection is closed at once unless `is_client` accepts its IP address.
+        """
+        assert self._connection_tasks is not None
+        with listener:
+            await self._accept(listener, self._connection_tasks, is_client)
 
     def abort(self) -> None:
         """Make a stopping server drop its remaining connections instead of waiting for them."""
@@ -221,11 +233,13 @@ class Server:
                     connection.cancel_if_disconnected()
             await trio.sleep(self._limits.check_interval)
 
-    async def _accept(self, listener: socket.socket, nursery: Tasks) -> None:
+    async def _accept(
+        self, listener: socket.socket, nursery: Tasks, is_client: Callable[[str], bool] = lambda _host: True
+    ) -> None:
         accept = partial(
             accept_from,
             listener,
-            partial(self._on_connection, nursery),
+            lambda sock, host: self._on_connection(nursery, sock, host) if is_client(host) else sock.close(),
             free_resources=self._evict_idle_connection,
             retry_delay=self._limits.accept_retry_delay,
         )

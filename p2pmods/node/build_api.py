@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.api.access_log import AccessLog
-from p2pmods.api.app import Apis, App
+from p2pmods.api.app import Apis, App, Listener
 from p2pmods.api.authentication import Authenticator
 from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
@@ -27,12 +27,15 @@ from p2pmods.api.publishing import PublishApi
 from p2pmods.api.response_counts import ResponseCounts
 from p2pmods.api.sumdb import SumdbApi
 from p2pmods.concurrency.supervision import log_internal_error
+from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.tokens import tokens_path
 from p2pmods.httpd.browser_guard import allowed_hosts
 from p2pmods.httpd.certificate import ServerCertificate
+from p2pmods.httpd.listening import address
 from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
+from p2pmods.node.docker_listener import DockerListener
 from p2pmods.node.http_servers import Https, HttpServers
 from p2pmods.projects.build_watcher import BuildWatcher
 
@@ -95,13 +98,20 @@ def build_api(
     certificate = None if config.tls_cert is None else ServerCertificate(config.tls_cert, config.tls_key)
     # Each listener has its own share of the file descriptors, so that remote clients cannot starve local ones.
     https_files = 0 if certificate is None else ingest.max_open_files * 2 // 3
-    limits = open_files.server_limits(ingest.max_open_files - https_files)
-    servers = {"http": _build_server(core, upstream, build_app(False), probes, access_log, limits)}
-    https = None
+    docker_files = (ingest.max_open_files - https_files) // 3 if config.docker else 0
+    limits = open_files.server_limits(ingest.max_open_files - https_files - docker_files)
+    servers = {"http": _build_server(core, upstream, build_app(Listener.HTTP), probes, access_log, limits)}
+    https = docker = None
     if certificate is not None:
         limits = open_files.https_server_limits(https_files)
-        servers["https"] = _build_server(core, upstream, build_app(True), probes, access_log, limits, certificate)
+        servers["https"] = _build_server(
+            core, upstream, build_app(Listener.HTTPS), probes, access_log, limits, certificate
+        )
         https = Https(servers["https"][0], config.tls_listen, certificate)
+    if config.docker:
+        limits = open_files.server_limits(docker_files)
+        servers["docker"] = _build_server(core, upstream, build_app(Listener.DOCKER), None, access_log, limits)
+        docker = DockerListener(servers["docker"][0], config, context.port)
     metrics = Metrics(
         commands=control.commands,
         servers=servers,
@@ -114,7 +124,9 @@ def build_api(
         bucket=sharing.bucket_report,
         access_log=access_log,
     )
-    return ApiParts(server=HttpServers(servers["http"][0], https, probes, access_log), build_watcher=build_watcher)
+    return ApiParts(
+        server=HttpServers(servers["http"][0], https, docker, probes, access_log), build_watcher=build_watcher
+    )
 
 
 def _build_endpoints(
@@ -176,8 +188,8 @@ def _app_builder(
     control: ControlParts,
     module_proxy: ModuleProxyApi,
     control_api: ControlApi,
-) -> Callable[[bool], App]:
-    """Return a function that builds the application of one listener, given whether that is the HTTPS listener."""
+) -> Callable[[Listener], App]:
+    """Return a function that builds the application of one listener."""
     config, privacy = context.config, core.privacy
     sumdb_api = SumdbApi(
         sumdb.client,
@@ -203,13 +215,16 @@ def _app_builder(
         allow_anonymous=config.allow_anonymous,
     )
 
-    def build(is_tls: bool) -> App:
+    own_hosts = [address(host, context.port) for host in (context.host, config.listen.host)]
+
+    def build(listener: Listener) -> App:
+        is_main = listener is Listener.HTTP
         publishing = PublishApi(
             control.publisher,
             context.store,
             core.swarms.teams_sharing,
             data=config.data,
-            control_token=None if is_tls else context.control_token,
+            control_token=context.control_token if is_main else None,
         )
         apis = Apis(
             module_proxy=module_proxy,
@@ -223,9 +238,9 @@ def _app_builder(
             control.go_sessions,
             apis,
             authenticator,
-            allowed_hosts((*config.allowed_hosts, context.host)),
-            is_tls=is_tls,
-            needs_credential=is_tls or config.api_token is not None or not config.listen.is_loopback,
+            allowed_hosts((*config.allowed_hosts, *(own_hosts if is_main else [DOCKER_HOST_NAME]))),
+            listener=listener,
+            needs_credential=not is_main or config.api_token is not None or not config.listen.is_loopback,
             record_request=privacy.record_request,
         )
 
@@ -236,7 +251,7 @@ def _build_server(
     core: CoreParts,
     upstream: UpstreamParts,
     app: App,
-    probes: Probes,
+    probes: Probes | None,
     access_log: AccessLog | None,
     limits: ServerLimits,
     certificate: ServerCertificate | None = None,
@@ -245,7 +260,9 @@ def _build_server(
     counts = ResponseCounts()
 
     def handle(request: Request) -> Awaitable[Response]:
-        return probes.respond(request.path) if is_probe(request.method, request.path) else app.handle(request)
+        if probes is not None and is_probe(request.method, request.path):
+            return probes.respond(request.path)
+        return app.handle(request)
 
     def record(exchange: Exchange) -> None:
         counts.record(exchange)

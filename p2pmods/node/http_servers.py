@@ -1,4 +1,4 @@
-"""Runs the node's HTTP server and its optional HTTPS server, and stops them in order."""
+"""Runs the node's HTTP server and its optional servers for HTTPS and Docker, and stops them in order."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.httpd.certificate import ServerCertificate
     from p2pmods.httpd.server import Server
+    from p2pmods.node.docker_listener import DockerListener
 
 # New connections wait in the backlog while the server is full. Even if stalled clients fill both, the last one is
 # accepted after two rounds of evictions, before `go` gives up on its handshake.
@@ -45,11 +46,19 @@ class HttpServers:
     once.
     """
 
-    def __init__(self, http: Server, https: Https | None, probes: Probes, access_log: AccessLog | None) -> None:
+    def __init__(
+        self,
+        http: Server,
+        https: Https | None,
+        docker: DockerListener | None,
+        probes: Probes,
+        access_log: AccessLog | None,
+    ) -> None:
+        self.docker = docker
         self.https = https
         self.https_url: str | None = None  # at which this machine reaches the HTTPS server, once that is running
         self._http = http
-        self._servers = [http] if https is None else [http, https.server]
+        self._servers = [http, *(other.server for other in (https, docker) if other is not None)]
         self._probes = probes
         self._access_log = access_log
         self.announces_drain = False
@@ -85,6 +94,9 @@ class HttpServers:
                     tls_listeners = await _listen_for_https(self.https.address)
                     self.https_url = listener_url(tls_listeners[0], "https")
                     await serving.start(self.https.server.run, tls_listeners)
+                if self.docker is not None:
+                    await serving.start(self.docker.server.run, ())
+                    await serving.start(supervised, "Docker listener", self.docker.run)
                 self._probes.state = "ready"
                 task_status.started()
                 await trio.sleep_forever()
