@@ -10,15 +10,17 @@ from __future__ import annotations
 import sys
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
 
 from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.team_document import read_documents
+from p2pmods.config.values import is_loopback_host
 from p2pmods.control.team_health import access_problem, policy_problems
 from p2pmods.control.verdict import is_available, teams
 from p2pmods.errors import UserError, printable, printable_problem
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.reports.mesh import SwarmReport
-    from p2pmods.reports.status import AttentionItem, SettingsReport, StatusReport
+    from p2pmods.reports.status import AttentionItem, FailureReport, SettingsReport, StatusReport
 
 DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
 UNREACHABLE_PEER_HINT: Final = (
@@ -41,6 +43,7 @@ RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs a
 CERTIFICATE_WARNING_PERIOD: Final = 24 * 3600.0  # Seconds. Short, because some certificates last only a few days.
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
+_OWN_POLICIES: Final = ("cooldown", "denied", "removed")
 
 
 class Severity(StrEnum):
@@ -57,7 +60,7 @@ class Finding:
     """The result of one check. `name` is the check's name in the JSON output.
 
     `remedy` is None if the check found no problem. Otherwise it is advice, or a bare shell command if `is_command` is
-    set. `code` is that of the problem.
+    set. `code` is that of the problem. `is_latent` marks a risk that has had no effect, which only `doctor` reports.
     """
 
     name: str
@@ -66,6 +69,7 @@ class Finding:
     remedy: str | None = None
     is_command: bool = False
     code: str = ""
+    is_latent: bool = False
 
     @property
     def advice(self) -> str:
@@ -102,14 +106,16 @@ def unreported(messages: Iterable[str], report: StatusReport) -> list[str]:
 
 def attention(problems: Iterable[Finding]) -> list[AttentionItem]:
     """Return `problems` as the verdict lists them."""
-    return [{"text": found.text, "hint": found.advice} for found in problems]
+    return [{"text": found.text, "hint": found.advice} for found in problems if not found.is_latent]
 
 
 def settings_report(config: Config) -> SettingsReport:
     """Return what the checks need to know about the settings."""
-    invited, cooldown = set[str](), config.cooldown
+    invited, cooldown, unset_team = set[str](), config.cooldown, None
     with suppress(UserError):  # A damaged list of teams is reported as the reason why the mesh is off.
-        joined = read_memberships(config).teams.values()
+        memberships = read_memberships(config)
+        joined = memberships.teams.values()
+        unset_team = memberships.unset_team if config.mesh and config.sumdb is not None else None
         invited = {str(address) for team in joined for address in team.peers}
         cooldown += sum(saved.policy.cooldown for saved in read_documents(config.data, joined).values())
     return {
@@ -118,7 +124,30 @@ def settings_report(config: Config) -> SettingsReport:
         "signers": bool(config.signers),
         "detects_metered": config.metered is None,
         "invite_addresses": sorted(invited.difference(map(str, config.peers))),
+        "unset_team": str(unset_team or ""),
     }
+
+
+def open_to(config: Config, report: StatusReport) -> list[str]:
+    """Describe the clients that the node serves apart from peers and this machine's own commands."""
+    who = (
+        "any machine for public modules, and clients with a token,"
+        if config.allow_anonymous
+        else "clients with a token"
+    )
+    clients = []
+    if not config.listen.is_loopback:
+        clients.append(f"{who} over HTTP on {config.listen}")
+    if config.tls_cert is not None and not config.tls_listen.is_loopback:
+        clients.append(f"{who} over HTTPS on {config.tls_listen}")
+    share = report.get("share")
+    if urls := [
+        url for url in (share["urls"] if share else []) if not is_loopback_host(urlsplit(url).hostname or "")
+    ]:
+        clients.append(f"guests of `p2pmods share` at {urls[0]}")
+    if config.docker and ("docker" not in report or report["docker"]["url"]):  # A stopped node has no such key.
+        clients.append("this machine's Docker containers")
+    return clients
 
 
 def _alarms(report: StatusReport) -> Iterator[Finding]:
@@ -139,7 +168,8 @@ def _goproxy(report: StatusReport) -> Iterator[Finding]:
         yield failed("GOPROXY", "`go` cannot download modules, because the node is its only proxy")
     elif go["set_up"] and not go["strict"] and report.get("settings", {}).get("cooldown"):
         text = "if the cooldown hides all versions of a module, `go` falls back to a proxy without a cooldown"
-        yield fixable("GOPROXY", text, suggest("setup --strict"))
+        has_happened = any(entry.get("policy") == "cooldown" for entry in _recent_failures(report))
+        yield replace(fixable("GOPROXY", text, suggest("setup --strict")), is_latent=not has_happened)
 
 
 def _refused_in_use(report: StatusReport) -> Iterator[Finding]:
@@ -170,6 +200,11 @@ def _https(report: StatusReport) -> Iterator[Finding]:
     if (https := report.get("https")) and (remaining := https["expires"] - time.time()) <= CERTIFICATE_WARNING_PERIOD:
         state = "has expired" if remaining < 0 else "expires within a day"
         yield failed("HTTPS", f"the HTTPS certificate {state}", "replace the files of `tls_cert` and `tls_key`")
+
+
+def _docker(report: StatusReport) -> Iterator[Finding]:
+    if (docker := report.get("docker")) and docker["problem"] and not docker["is_waiting"]:
+        yield failed("Docker", f"containers cannot use the node: {docker['problem']}", docker["hint"])
 
 
 def _checksums(report: StatusReport) -> Iterator[Finding]:
@@ -247,6 +282,12 @@ def _bucket(report: StatusReport) -> Iterator[Finding]:
         yield failed(
             "bucket", "`signers` is empty, so a new node would not trust the bucket's private modules", advice
         )
+
+
+def _unset_team(report: StatusReport) -> Iterator[Finding]:
+    problem = report.get("settings", {}).get("unset_team")
+    if problem and problem != report["mesh"].get("problem"):  # Otherwise `_mesh_off` reports it.
+        yield notice("team", problem)
 
 
 def _mesh_off(report: StatusReport) -> Iterator[Finding]:
@@ -362,8 +403,13 @@ def _projects(report: StatusReport) -> Iterator[Finding]:
         yield notice("projects", text, f"stay online with a teammate until `{suggest('projects')}` shows two copies")
 
 
+def _recent_failures(report: StatusReport) -> list[FailureReport]:
+    return [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]
+
+
 def _downloads(report: StatusReport) -> Iterator[Finding]:
-    if failures := [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]:
+    """Check for failed downloads. A request that the rules or the cooldown refused only shows that they work."""
+    if failures := [entry for entry in _recent_failures(report) if entry.get("policy") not in _OWN_POLICIES]:
         advice = f"run `{suggest('status --verbose')}` for details"
         yield notice("downloads", f"a download failed recently: {failures[-1]['name']}", advice)
 
@@ -393,12 +439,14 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_always, _rules),
     (_always, _disk),
     (_running, _https),
+    (_running, _docker),
     (_always, _checksums),
     (_running, _private_patterns),
     (_running, _upstream),
     (_running, _clock),
     (_running, _bucket),
     (_running, _mesh_off),
+    (_always, _unset_team),
     (_in_swarm, _teams),
     (_always, _team_policies),
     (_in_swarm, _configured_peers),

@@ -78,6 +78,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     watch_builds(replication, context, fetch, api.build_watcher)
     control.commands.is_withheld = lambda path: path in ingest.prover.module_cache_paths.withheld
     control.commands.https_report = partial(_https_report, api)
+    control.status.docker = api.server.docker
     return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, replication, sharing, control, api)
 
 

@@ -34,6 +34,7 @@ class ControlParts:
     importer: Importer
     publisher: Publisher
     go_sessions: GoSessions  # built here and not in `build_api`, because the status report lists the sessions
+    status: StatusReporter
 
 
 def build_control(
@@ -57,6 +58,7 @@ def build_control(
         core.swarms.commands.classify_peers,
         context.limits.sessions,
     )
+    status = StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions)
     commands = NodeCommands(
         store,
         fetch.local_files,
@@ -67,7 +69,7 @@ def build_control(
         write_behind=ingest.write_behind,
         mesh_commands=core.swarms.commands,
         is_scanned=lambda: ingest.maintenance.is_scanned,
-        build_status=StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions).report,
+        build_status=status.report,
     )
     commands.cooldown_report = fetch.cooldown.report
     file_commands = FileCommands(
@@ -97,4 +99,5 @@ def build_control(
         ),
         publisher=publisher,
         go_sessions=go_sessions,
+        status=status,
     )

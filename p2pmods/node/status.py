@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
 from p2pmods.control.get_and_check import is_now_cached
-from p2pmods.control.health import attention, find_problems, settings_report
+from p2pmods.control.health import attention, find_problems, open_to, settings_report
 from p2pmods.control.verdict import go_report, verdict
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
@@ -24,11 +24,12 @@ if TYPE_CHECKING:
     from p2pmods.node.build_sharing import SharingParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.node.docker_listener import DockerListener
     from p2pmods.projects.go_sessions import GoSessions
     from p2pmods.reports.status import StatusReport
 
 
-@dataclass(frozen=True)
+@dataclass
 class StatusReporter:
     """Builds `status --json`. It is given the results of all builders, so that a new field needs no new wiring."""
 
@@ -40,6 +41,7 @@ class StatusReporter:
     fetch: FetchParts
     sharing: SharingParts
     go_sessions: GoSessions
+    docker: DockerListener | None = None  # set once the servers are built
 
     @cached_property
     def _saved_go_settings(self) -> GoSettings:
@@ -92,6 +94,9 @@ class StatusReporter:
             report["bucket"] = bucket
         if (https := commands.https_report()) is not None:
             report["https"] = https
+        if self.docker is not None:
+            report["docker"] = self.docker.report()
+        report["open_to"] = open_to(replace(config, listen=replace(config.listen, port=self.context.port)), report)
         go = self._saved_go_settings
         report["go"] = go_report(config.data, go.get("GOPROXY"), self.context.url, go.get("GONOPROXY"))
         report["verdict"] = verdict(report, attention(find_problems(report)))

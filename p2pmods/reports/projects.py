@@ -20,6 +20,8 @@ class ProjectReport(TypedDict):
     modules: int
     missing: int  # files
     names: list[str]  # the first missing files
+    refused: NotRequired[int]  # how many of the missing files may not be used, such as a denied version's zip
+    refusal: NotRequired[str]  # what happened to the first of those versions, or empty
     added: NotRequired[bool]
     local: NotRequired[bool]
     exists: NotRequired[bool]

@@ -83,6 +83,15 @@ class HttpsReport(TypedDict):
     expires: float  # the Unix time at which its certificate expires
 
 
+class DockerReport(TypedDict):
+    """The listener on Docker's bridge."""
+
+    url: str | None  # GOPROXY for containers, or None if the node is not listening
+    problem: str | None  # why it is not
+    hint: str  # how to build with it, or what to do about the problem
+    is_waiting: bool  # whether the problem is only that the bridge does not exist yet
+
+
 class PrivacyReport(TypedDict):
     """The private patterns."""
 
@@ -101,6 +110,7 @@ class FailureReport(TypedDict):
     hint: str  # the likely cause
     tried: list[list[str]]  # pairs of a source and its response
     advice: NotRequired[str]
+    policy: NotRequired[str]  # "cooldown" or a `MarkState` if the request was refused on purpose, and otherwise empty
 
 
 class FailingHost(TypedDict):
@@ -166,6 +176,7 @@ class SettingsReport(TypedDict, total=False):
     signers: bool
     detects_metered: bool  # whether `metered` is left to detection
     invite_addresses: list[str]  # the peer addresses that only invites list
+    unset_team: str  # why the node stays out of the public swarm although no team is set, with a hint; or empty
 
 
 class AttentionItem(TypedDict):
@@ -219,6 +230,7 @@ class StatusReport(TypedDict):
     build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
     projects: NotRequired[ProjectsSummary]
     settings: NotRequired[SettingsReport]
+    open_to: NotRequired[list[str]]  # describes the clients other than peers and this machine's own commands
     go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
     verdict: NotRequired[VerdictReport]  # likewise
     starts_on_demand: NotRequired[bool]  # only in `status --json`: stopped, but the next request starts the node
@@ -230,6 +242,7 @@ class StatusReport(TypedDict):
     sumdb: NotRequired[SumdbReport]
     compiled: NotRequired[BuildCacheTraffic]
     https: NotRequired[HttpsReport]  # only if `tls_cert` is set
+    docker: NotRequired[DockerReport]  # only if `docker` is set
     serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]
     config: NotRequired[ConfigReport]

@@ -250,10 +250,9 @@ function drawSwarms() {
       "Any machine can download public modules from this node.",
       open.address && `Listening on ${open.address}`,
     ]);
-  } else {
-    const guests = status.share ? " and your guests" : "";
-    rows.push(["Closed to the LAN", "", `Only teammates${guests} can connect to this node.`]);
-  }
+  } else if (!status.open_to.length) rows.push(["Closed to the LAN", "", "Only teammates can connect to this node."]);
+  if (status.open_to.length)
+    rows.push(["Other clients", "", ...status.open_to.map((who) => `Open to ${who.replaceAll("`", "")}`)]);
   fill("swarms", rows, () =>
     rows.map(([name, state, ...details]) =>
       el(
@@ -419,16 +418,18 @@ function drawProjects(report) {
         el("span.soft.wide", "No projects yet. Build one, or run this in its directory:"),
         el("span.wide", command(hint("projects add"))),
       );
-    return projects.map(({ directory, modules, missing, more, ...project }) => {
+    return projects.map(({ directory, modules, missing, refused, refusal, more, ...project }) => {
       if (more) return el("li", el("span.soft.wide", `${count(more, "more project")}: `, command(hint("projects"))));
-      const path = missing ? shellQuote(directory) : null;
-      const copies = copiesText(project);
+      const absent = missing - (refused ?? 0); // `get` cannot download a refused file
+      const path = absent ? shellQuote(directory) : null;
+      const [ready, copies] = [`ready, ${count(modules, "module")}`, copiesText(project)];
       return el(
         "li",
         el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
         el(
           "span.now",
-          missing ? `may not build offline: ${count(missing, "file")} missing` : `ready, ${count(modules, "module")}`,
+          refusal || (absent ? `may not build offline: ${count(absent, "file")} missing` : ready),
+          refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
           copies && el("span.line", copies),
         ),
         el("small.wide", directory),

@@ -20,6 +20,8 @@ from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_t
 from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.report.status_summary import (
     bucket_text,
+    docker_hints,
+    docker_rows,
     go_text,
     https_text,
     node_text,
@@ -47,8 +49,9 @@ from p2pmods.cli.terminal.output import (
     warn,
 )
 from p2pmods.config.broken_files import unreported_problems
+from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.health import Finding, attention, find_problems, settings_report, unreported
+from p2pmods.control.health import Finding, attention, find_problems, open_to, settings_report, unreported
 from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, verdict
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.gocmd.settings import GoSettings
@@ -93,8 +96,18 @@ def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbo
         lines = [shown["verdict"]["text"], *hint_lines(advice)]
     else:
         lines = summary_lines(shown, advice, bypasses_teams=_bypasses_teams(directory))
-    for line in (*lines, *_hint_to_agree(report, directory)):
+    for line in (*lines, *_stopped_docker_lines(report, directory), *_hint_to_agree(report, directory)):
         echo(line)
+
+
+def _stopped_docker_lines(report: StatusReport, data: Path) -> list[str]:
+    """Say how containers will reach a node that is stopped. A running node reports that itself."""
+    with suppress(UserError):
+        if report["api"] is None and (
+            text := docker_build_hint(load_settings({"data": str(data)}, show_notices=False))
+        ):
+            return ["", *text.splitlines()]
+    return []
 
 
 def _hint_to_agree(report: StatusReport, data: Path) -> list[str]:
@@ -134,7 +147,7 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
             config = load_settings({"data": str(data)}, show_notices=False)
             report["settings"] = settings_report(config)
             if is_stopped:
-                report["swarms"] = _saved_swarms(config)
+                report["swarms"], report["open_to"] = _saved_swarms(config), open_to(config, report)
     go = GoSettings(os.environ)
     report["go"] = go_report(data, go.get("GOPROXY"), report["api"], go.get("GONOPROXY"))
     report["starts_on_demand"] = is_stopped and held_address(data) is not None
@@ -187,6 +200,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
     }
     footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
+    footer += docker_hints(report)
     return [
         report["verdict"]["text"],
         *hint_lines(advice),
@@ -202,6 +216,8 @@ def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
     return [
         ("State", node_text(report)),
         *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
+        *docker_rows(report),
+        *labeled("Open to", [printable(who, 300) for who in report.get("open_to", [])]),
         *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),
         ("Data directory", str(data)),

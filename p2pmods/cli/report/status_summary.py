@@ -46,10 +46,11 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
     rows = [
         ("Node", node_text(report)),
         *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
+        *docker_rows(report),
         ("Go", go_text(report["go"])),
         *labeled("Team", _team_texts(report)),
         *_private_rows(report, bypasses_teams=bypasses_teams),
-        ("LAN", _lan_text(report)),
+        *labeled("LAN", _lan_texts(report)),
         *project_rows(report),
         ("Cache", _cache_text(report)),
         *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),
@@ -58,6 +59,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
     problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
         problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
+    problems += docker_hints(report)
     return [verdict["text"], *hint_lines(next_step), "", *table(rows), *(["", *problems] if problems else [])]
 
 
@@ -86,6 +88,20 @@ def node_text(report: StatusReport) -> str:
 def https_text(https: HttpsReport) -> str:
     """Describe the HTTPS listener and its certificate."""
     return f"{printable(https['url'] or 'starting')} (certificate valid until {date(https['expires'])})"
+
+
+def docker_rows(report: StatusReport) -> list[tuple[str, str]]:
+    """Return the row on the Docker listener, if the `docker` setting is on."""
+    if (docker := report.get("docker")) is None:
+        return []
+    text = f"serves containers at {docker['url']}" if docker["url"] else f"not serving: {docker['problem']}"
+    return [("Docker", printable(text, 300))]
+
+
+def docker_hints(report: StatusReport) -> list[str]:
+    """Return the hint with the flag for `docker build`. A problem other than a missing bridge has its own warning."""
+    docker = report.get("docker")
+    return hint_lines(printable(docker["hint"], 300)) if docker and (docker["url"] or docker["is_waiting"]) else []
 
 
 def go_text(go: GoReport) -> str:
@@ -144,21 +160,26 @@ def _private_rows(report: StatusReport, *, bypasses_teams: bool) -> list[tuple[s
     return [("Private modules", f"{printable(patterns, MAX_PATTERNS_LENGTH)} ({'; '.join(details)})")]
 
 
-def _lan_text(report: StatusReport) -> str:
+def _lan_texts(report: StatusReport) -> list[str]:
     """Describe which machines can download from this node."""
     mesh, swarms = report["mesh"], swarms_of(report)
     is_open = len(teams(swarms)) < len(swarms)
+    when = " while the node runs" if report["api"] is None else ""
+    clients = [f"open to {printable(who, 300)}{when}" for who in report.get("open_to", [])]
     if report["api"] is None:
         if is_open or not swarms:
-            return "open to any machine while the node runs" if is_open else "nothing is shared"
+            return [f"open to any machine{when}", *clients] if is_open else clients or ["nothing is shared"]
     elif mesh["state"] == "off":
-        return f"closed (peer sharing is off: {mesh_off_reason(mesh).text})"
+        reason = "peer sharing is off"
+        if not report.get("settings", {}).get("unset_team"):  # That has a warning of its own.
+            reason += f": {mesh_off_reason(mesh).text}"
+        return [*clients, reason] if clients else [f"closed ({reason})"]
     if not is_open:
-        return "closed to machines outside your team"
+        return [f"open to your team{when}", *clients] if clients else ["closed to machines outside your team"]
     others = [peer for peer in online_peers(all_peers(report)) if not peer["teammate"]]
     noun, names = "other peer" if teams(swarms) else "peer", peer_names_text(others)
     online = f"{plural(len(others), noun)} online{f' ({names})' * bool(names)}" if others else f"no {noun}s online"
-    return f"open to any machine for public modules; {online}"
+    return [f"open to any machine for public modules; {online}", *clients]
 
 
 def _cache_text(report: StatusReport) -> str:

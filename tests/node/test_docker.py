@@ -1,0 +1,118 @@
+"""The listener for Docker containers. A part of the loopback network stands in for the bridge."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from ipaddress import IPv4Interface
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+
+from p2pmods.cli.report.status_summary import summary_lines
+from p2pmods.config import docker, load_config
+from p2pmods.config.docker import Bridge, docker_build_hint
+from p2pmods.mesh.discovery import network_watch
+from p2pmods.node import docker_listener
+from tests.api.test_named_tokens import API_TOKEN, CORP, SECRET, SERVER, bearer, create
+from tests.polling import wait_until
+from tests.world import WIDGET
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the bridge")
+
+BRIDGE = Bridge(IPv4Interface("127.17.0.1/16"), 1)
+
+
+@pytest.fixture(autouse=True)
+def bridges(monkeypatch):
+    """The bridge that exists, as the last item of a list."""
+    found = [BRIDGE]
+    monkeypatch.setattr(docker, "read_bridge", lambda: found[-1])
+    monkeypatch.setattr(docker_listener, "BRIDGE_NAME", "lo")
+    monkeypatch.setattr(docker_listener, "RETRY_DELAY", 0.02)
+    monkeypatch.setattr(network_watch, "POLL_INTERVAL", 0.02)
+    monkeypatch.setattr(network_watch, "EVENT_TIMEOUT", 0.02)
+    return found
+
+
+def container(url, address="127.17.0.2"):
+    transport = httpx.AsyncHTTPTransport(local_address=address, verify=False)
+    return httpx.AsyncClient(base_url=url, transport=transport, trust_env=False)
+
+
+def zip_of(module):
+    return f"/{module.path}/@v/{module.version}.zip"
+
+
+async def docker_report(node):
+    return (await node.status())["docker"]
+
+
+async def test_a_container_gets_private_modules_only_with_a_token_that_allows_them(world):
+    world.publish()
+    for module in (CORP, SECRET):
+        world.publish(module, recorded=False)
+    public, private = create(world, "public"), create(world, "private", "private")
+    async with world.node(docker=True, **SERVER) as node, container((await docker_report(node))["url"]) as http:
+        assert (await http.get(zip_of(WIDGET))).content == world.zips[WIDGET]
+        for path in map(zip_of, (CORP, SECRET)):
+            assert (await http.get(f"/{API_TOKEN}{path}")).status_code == 200
+            assert (await http.get(path, headers=bearer(private))).status_code == 200
+            assert (await http.get(path, headers=bearer(public))).status_code == 403
+            assert (await http.get(path, headers=bearer("mistyped"))).status_code == 401
+            assert (await http.get(path)).status_code == 401
+        assert (await node.file(WIDGET, "zip")).status_code == 401  # The main listener still needs a token.
+
+
+async def test_a_container_reaches_only_the_module_proxy_and_only_from_the_bridge(world):
+    world.publish()
+    async with world.node(docker=True) as node:
+        url = (await docker_report(node))["url"]
+        async with container(url) as http:
+            for path in ("/", "/page.js", "/-/api/v1/status", "/-/metrics"):
+                assert (await http.get(path)).status_code == 404
+                assert (await http.get(path, headers=bearer(node.secret))).status_code in (401, 404)
+            for host, status in (("host.docker.internal:3070", 200), ("other.example", 421)):
+                assert (await http.get(zip_of(WIDGET), headers={"Host": host})).status_code == status
+        async with container(url, "127.18.0.2") as http:
+            with pytest.raises(httpx.TransportError):
+                await http.get(zip_of(WIDGET))
+
+
+async def test_the_node_follows_the_bridge_and_status_says_so(world, bridges):
+    async def is_reported(key, text):
+        return text in ((await docker_report(node))[key] or "")
+
+    async def shown():
+        return "\n".join(summary_lines(await node.status(), "", bypasses_teams=False))
+
+    world.publish()
+    bridges.append(None)
+    async with world.node(docker=True) as node:
+        port = urlsplit(node.node.url).port
+        assert "no Docker bridge" in await shown()
+        assert not (await node.status())["verdict"]["attention"]
+        with socket.create_server((BRIDGE.host, port)):
+            bridges.append(BRIDGE)
+            await wait_until(lambda: is_reported("problem", "already in use"))
+            assert "warning: containers cannot use the node" in await shown()
+        await wait_until(lambda: is_reported("url", BRIDGE.host))
+        assert f"--build-arg GOPROXY=http://{BRIDGE.host}:{port} " in await shown()
+        assert "closed" not in await shown()
+        bridges.append(Bridge(IPv4Interface("127.19.0.1/16"), 2))
+        await wait_until(lambda: is_reported("url", "127.19.0.1"))
+        async with container(f"http://127.19.0.1:{port}", "127.19.0.2") as http:
+            assert (await http.get(zip_of(WIDGET))).status_code == 200
+        socket.create_server((BRIDGE.host, port)).close()  # The node has released the old address.
+
+
+def test_the_hint_has_the_flag_or_the_reason_why_there_is_none(tmp_path, bridges):
+    def hint(**flags):
+        return docker_build_hint(load_config({"data": str(tmp_path), "docker": True, **flags}, {}, lambda: None))
+
+    assert hint(docker=False) is None
+    assert "`docker build --build-arg GOPROXY=http://127.17.0.1:3070 .`" in hint()
+    assert "already uses the port" in hint(listen="0.0.0.0:3070", allow_remote=True, api_token=API_TOKEN)
+    bridges.append(None)
+    assert "no Docker bridge" in hint()
