@@ -515,7 +515,7 @@ def test_disk_limit_may_be_a_share_of_the_disk(text: str, part: int) -> None:
 @pytest.mark.parametrize(
     "raw",
     [
-        *("", "500", "500iB", "-1GB", "0.9GB", "999MB", "1e9GB", "9" * 7 + "GB", "all", "0GB", "none", "10", "%"),
+        *("", "500", "500iB", "-1GB", "0.9GB", "999MB", "1e9GB", "9" * 11 + "GB", "all", "0GB", "none", "10", "%"),
         *(
             "0%",
             "0.9%",
