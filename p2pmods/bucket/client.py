@@ -109,6 +109,7 @@ class Bucket:
                 f"cannot use the bucket {printable(url)}: the obstore package is not installed\n"
                 f"hint: install {what} with `pip install 'p2pmods[bucket]'`"
             ) from error
+        _trim_credentials()
         self.url = url
         self.limits = limits
         # Called with the key of an object that failed verification, so that a writer can replace it.
@@ -266,6 +267,13 @@ def _next_batch(chunks: Iterator[bytes]) -> bytes:
         if len(batch) >= _BATCH_SIZE or time.monotonic() >= deadline:
             break
     return bytes(batch)
+
+
+def _trim_credentials() -> None:
+    """Remove the final newline that a mounted secret often has. `obstore` reads these variables by itself."""
+    for name, value in list(os.environ.items()):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_")) and value.endswith("\n"):
+            os.environ[name] = value.rstrip("\r\n")
 
 
 def _put(key: str, content: bytes | IO[bytes], store: ObjectStore) -> None:

@@ -184,13 +184,15 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
         )
     paths = SharedPaths(swarms=tuple(teams.values()))
     mode, go = plan_go_settings(config, paths)
-    is_public = request.public or (team is None and memberships.public)
+    # On the data directory of a team whose setting is missing, this command decides about the public swarm.
+    is_undecided = memberships.unset_team is not None and (config.sumdb is None or config.sumdb.is_public)
+    is_public = request.public or (team is None and (memberships.public or is_undecided))
     has_build_cache = is_on(config.data) and has_trimpath(os.environ)
     return Plan(
         request,
         service.with_strict(mode is not Mode.FALLBACK),
         team,
-        public=None if is_public == memberships.public else is_public,
+        public=None if is_public == memberships.public and not is_undecided else is_public,
         teams=paths,
         mode=mode,
         go=go,

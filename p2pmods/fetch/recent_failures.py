@@ -37,6 +37,7 @@ class Failure:
     hint: str
     tried: tuple[tuple[str, str], ...]
     advice: str = ""
+    policy: str = ""  # see `FetchFailed.policy`
     targets: Collection[str] = ()  # the import paths on the command line of the `go` command, if known
     is_package: bool = False  # whether the path is a directory in a cached module
 
@@ -48,6 +49,7 @@ class Failure:
             "hint": self.hint,
             "tried": [list(pair) for pair in self.tried],
             "advice": self.advice,
+            "policy": self.policy,
         }
 
 
@@ -73,7 +75,9 @@ class RecentFailures:
         for old in [failure for failure in self._failures if failure.name == failed.name]:
             self._failures.remove(old)
         self._failures.append(
-            Failure(self._clock(), failed.name, failed.verdict.value, failed.summary, tried, failed.advice)
+            Failure(
+                self._clock(), failed.name, failed.verdict.value, failed.summary, tried, failed.advice, failed.policy
+            )
         )
 
     def annotate(self, name: str, targets: Collection[str], *, is_package: bool) -> None:

@@ -64,6 +64,10 @@ class AllTooYoung(FetchFailed):
     The verdict is "not found", so that `go get -u` keeps the version that it has.
     """
 
+    @property
+    def policy(self) -> str:
+        return "cooldown"
+
 
 class Cooldown:
     """Decides which versions are too young to be listed.

@@ -91,6 +91,11 @@ class FetchFailed(P2pmodsError):
         self.advice = advice or next((error.advice for error in self.tried if error.advice), "")
 
     @property
+    def policy(self) -> str:
+        """What refused the request on purpose: "cooldown" or a `MarkState`. It is empty for any other failure."""
+        return "" if self.mark is None else self.mark.state.value
+
+    @property
     def reasons(self) -> list[SourceError]:
         """The sources' errors, without those that `summary` repeats."""
         return [error for error in self.tried if error.reason != self.summary]

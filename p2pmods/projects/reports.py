@@ -74,9 +74,13 @@ class ProjectReports:
         others = {need: need.key for need in needs.difference(self.inventory.find(needs))}
         # Go's module cache counts too. Without a hash from go.sum, any pinned copy does.
         held = self._local_files.filter_held(list(others.values())) if others else set()
+        marks = {need: self._local_files.refusal(key) for need, key in others.items()}
         reports: list[ProjectReport] = []
         for project in projects:
-            missing = [need.name for need in project.build if need in others and others[need] not in held]
+            missing = [
+                need.name for need in project.build if need in others and (others[need] not in held or marks[need])
+            ]
+            refused = [mark for need in project.build if (mark := marks.get(need))]
             reports.append(
                 {
                     "directory": project.directory,
@@ -84,6 +88,8 @@ class ProjectReports:
                     "modules": sum(need.is_zip for need in project.build),
                     "missing": len(missing),
                     "names": missing[:MAX_MISSING_NAMES],
+                    "refused": len(refused),
+                    "refusal": refused[0].summary if refused else "",
                     "added": project.is_added,
                     "local": project.is_local,
                     "exists": project.directory not in gone,

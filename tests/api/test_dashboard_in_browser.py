@@ -17,11 +17,13 @@ from selenium.webdriver.support.wait import WebDriverWait
 
 from p2pmods.buildcache.service import BuildCache
 from p2pmods.control.mesh_commands import MeshCommands
+from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.projects.go_sessions import GoSessions
 from p2pmods.projects.session_stats import SessionStats
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.api import test_go_sessions as plain
+from tests.api.test_dashboard import session
 from tests.mesh.test_private_swarms import OFFICE
 from tests.privacy import FixedPrivacy
 from tests.world import WIDGET, open_cluster, wait_met, wait_offered
@@ -409,4 +411,21 @@ async def test_go_commands_are_listed_with_their_downloads_and_failures(world: W
         await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
         for text in ("1 module from upstream", "<img src=x>", f"cannot download {WIDGET.path}@v1.9.9"):
             await in_thread(page.wait_text, text, "#commands")
+        assert page.problems() == []
+
+
+async def test_rules_and_a_cooldown_that_work_are_not_shown_as_problems(world: World, page: Page) -> None:
+    world.publish()
+    young = world.publish(ModuleVersion("example.org/acme/young", "v1.0.0"))
+    released = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    world.upstream.files[f"/{young.path}/@v/v1.0.0.info"] = format_info(Info(young.version, released))
+    async with world.node(cooldown="7d", deny=WIDGET.path) as node:
+        await node.control("POST", "sessions", session(world.directory, WIDGET))
+        await node.file(WIDGET, "mod")
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+        assert "cooldown" in (await node.get(f"/{young.path}/@v/list")).text
+        assert (await node.status())["verdict"]["attention"] == []
+        await open_page(page, node)
+        await in_thread(page.wait_text, f"{WIDGET} is denied", "#projects")
+        assert "missing" not in page.text("#projects")
         assert page.problems() == []

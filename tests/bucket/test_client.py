@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import random
 import sys
 
@@ -63,3 +64,9 @@ def test_a_missing_extra_comes_with_a_hint(monkeypatch, tmp_path):
     monkeypatch.setitem(sys.modules, "obstore.store", None)
     with pytest.raises(UserError, match=r"hint: .*p2pmods\[bucket\]"):
         Bucket(tmp_path.as_uri())
+
+
+def test_a_credential_may_end_in_a_newline(tmp_path, monkeypatch):
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret\n")
+    Bucket(tmp_path.as_uri())
+    assert os.environ["AWS_SECRET_ACCESS_KEY"] == "secret"

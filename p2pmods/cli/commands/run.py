@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.report.mesh import unreachable_lines
 from p2pmods.cli.report.outage_note import reporting_outage
 from p2pmods.cli.report.session_progress import SessionProgressText
@@ -19,6 +20,7 @@ from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.cli.terminal.progress import live_text, waiting
 from p2pmods.cli.terminal.status_bar import BottomRow
+from p2pmods.config.joined_swarms import Memberships
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import P2pmodsError, UserError, describe_error
 from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
@@ -47,6 +49,7 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
     go.directory /= go.flags.get("C", "")
     project = _project(go)
     with leased_node(flags) as node, _module_cache(fresh=fresh) as changes:
+        _warn_of_unset_team(node, data_directory_from_flags(flags))
         session = open_session(
             node,
             project.sums if project else None,
@@ -93,6 +96,15 @@ def _end_session(
     except UserError as error:
         return f"p2pmods: warning: cannot get the download summary: {error}".splitlines()
     return summary_lines(report, status, fresh=fresh, is_offline=is_offline)
+
+
+def _warn_of_unset_team(node: RunningNode, data: Path) -> None:
+    """Say why the node of a team's data directory is not in the public swarm."""
+    with contextlib.suppress(UserError):
+        if os.environ.get("P2PMODS_SWARM") or Memberships.read(data).unset_team is None:
+            return  # Spare the node the work of a status report.
+        if problem := node.get("status").get("settings", {}).get("unset_team"):
+            warn(problem)
 
 
 def _warn_of_unreachable_peers(node: RunningNode) -> None:

@@ -29,6 +29,7 @@ from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count,
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
+from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.load import may_serve_remote
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
@@ -239,6 +240,7 @@ def introduction(node: Node) -> list[str]:
         "Next steps": _next_steps(config, has_mesh=mesh["state"] != "off"),
     }
     advice = hint_lines(*mesh_off_reason(mesh).hints)
+    advice += (docker_build_hint(config) or "").splitlines()
     return ["p2pmods is running. Press Ctrl-C to stop it.", *sections(groups), "", *advice]
 
 

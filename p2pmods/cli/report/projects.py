@@ -25,7 +25,7 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
         (printable(item["directory"], 1000), _readiness(item), _copies(item, is_running=is_running), _use(item))
         for item in projects
     ]
-    is_missing = any(item["missing"] and item.get("exists") for item in projects)
+    is_missing = any(item["missing"] > item.get("refused", 0) and item.get("exists") for item in projects)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [*lines, *(["", *notes] if notes else []), *hint_lines(advice)]
@@ -34,6 +34,8 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
 def _readiness(project: ProjectReport) -> str:
     if project.get("exists") is False:
         return "directory not found"
+    if refusal := project.get("refusal"):
+        return printable(refusal, 300)
     return f"{plural(project['missing'], 'file')} missing" if project["missing"] else "ready"
 
 

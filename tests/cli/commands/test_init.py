@@ -356,3 +356,14 @@ async def test_setup_says_how_to_get_the_private_modules_of_the_team(machine: An
     assert (await ann.run("swarm", "join", INVITE)).status == 0
     assert "setup --strict" in (await ann.run("setup")).out
     assert "only from your Git host" not in (await ann.run("setup", "--strict")).out
+
+
+async def test_run_explains_an_unset_team_and_init_decides_about_the_public_swarm(
+    machine: Callable[..., Machine],
+) -> None:
+    ann = machine()
+    ann.env |= {"P2PMODS_MDNS": "off", "P2PMODS_SUMDB": "sum.golang.org", "P2PMODS_OFFLINE": "on"}
+    assert "P2PMODS_SWARM" not in (await ann.run("run", "--", "go", "version", P2PMODS_SWARM=INVITE)).err
+    assert "used for team office" in (await ann.run("run", "--", "go", "version")).err
+    assert "Share public modules" in (await ann.run("init")).out
+    assert "Leave the public swarm" in (await ann.run("init", "lab")).out
