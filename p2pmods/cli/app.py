@@ -29,21 +29,36 @@ from p2pmods.cli.options import (
 from p2pmods.errors import UsageError
 from p2pmods.suggested_commands import suggest
 
-# The sections of `--help`. A command that is in none of them is listed in the last one.
+# The sections of `--help`, and those that `help --all` adds. Every command is in one of them.
 SECTIONS: Final = {
-    "Get started": ("init", "team", "join", "status", "open", "doctor", "uninstall"),
-    "Build": ("run", "projects", "get", "check", "export", "import"),
-    "Share": ("swarm", "token", "build-cache", "publish", "share", "pause", "resume"),
-    "Inspect": ("peers", "offered", "why", "alarms", "logs", "config", "version"),
-    "Manage": ("up", "stop", "restart", "service", "setup", "rm", "verify", "hash", "demo", "help"),
+    "Get started": ("init", "team", "join", "status", "open", "doctor"),
+    "Build": ("projects", "run", "get", "check", "why", "publish"),
+    "Manage": ("start", "stop", "on", "off", "config", "clean", "uninstall", "help"),
+}
+MORE_SECTIONS: Final = {
+    "Share": ("build-cache", "export", "import", "share", "token", "pause", "resume"),
+    "Inspect and repair": ("alarms", "logs", "peers", "offered", "verify", "rm", "hash", "demo", "version"),
+    "Low-level": ("up", "restart", "service", "setup", "swarm"),
 }
 # These commands start or stop the node, or report its version themselves.
-_WITHOUT_VERSION_WARNING: Final = ("init", "join", "up", "stop", "restart", "service", "uninstall", "doctor")
+_WITHOUT_VERSION_WARNING: Final = (
+    "init",
+    "join",
+    "up",
+    "stop",
+    "restart",
+    "service",
+    "on",
+    "off",
+    "uninstall",
+    "doctor",
+)
 
 
 @click.group(
     cls=AppGroup,
     sections=SECTIONS,
+    more_sections=MORE_SECTIONS,
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
@@ -53,14 +68,13 @@ _WITHOUT_VERSION_WARNING: Final = ("init", "join", "up", "stop", "restart", "ser
 def app(ctx: click.Context, version: bool, licences: bool) -> None:
     """p2pmods is a peer-to-peer Go module proxy for your LAN.
 
-    Each machine runs a small daemon, called a node, that caches modules and shares them with its peers. Your team
-    downloads each module once and keeps building when the internet is down. Public modules from peers are verified
-    against the Go checksum database.
+    Each machine runs a node, which caches modules and shares them with your team. You download each module once,
+    verified by its checksum, and keep building when the internet is down.
 
     Examples:
       p2pmods team create office     # set up this machine and create a team
       p2pmods join INVITE            # set up each of the other machines
-      p2pmods run -- go build ./...  # or try it without changing any settings
+      p2pmods help --all             # list every command
     """
     if version:
         ctx.invoke(version_)
@@ -88,7 +102,7 @@ def init(
     """Set up this machine, and optionally create a team.
 
     Starts a node as a background service and makes the `go` command use it. Without TEAM, the node shares public
-    modules with any node on the LAN. With TEAM, also creates a team, leaves the public swarm and prints the command
+    modules with any node on the LAN. With TEAM, also creates a team, shares only with it and prints the command
     that teammates run to join. That team has no administrator, so prefer `p2pmods team create`.
 
     Shows its plan and asks before it changes anything, and undoes its changes if a step fails. It is safe to run
@@ -115,8 +129,8 @@ def init(
 def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool | None, is_sure: bool) -> None:
     """Set up this machine and join a team.
 
-    Does everything that `p2pmods init` does, and leaves the public swarm. INVITE is printed by `p2pmods team create`
-    and `p2pmods team invite`. Afterward, `go build` gets public and private modules from your teammates.
+    Does everything that `p2pmods init` does, but shares only with the team. INVITE is printed by `p2pmods team
+    create` and `p2pmods team invite`. Afterward, `go build` gets public and private modules from your teammates.
 
     Examples:
       p2pmods join office:vxxi4kabhqzg...
@@ -137,10 +151,9 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
 
     The node serves modules to the `go` command and shares them with peers, which it discovers on the LAN. It prints
     `ready URL` once it accepts requests, and runs until you press Ctrl-C. To run it in the background, use `p2pmods
-    init`.
+    start`.
 
-    Each node flag can also be set in config.toml or in a P2PMODS_* environment variable. `p2pmods config` shows the
-    effective settings.
+    Each node flag is also a setting, which `p2pmods config set` saves, and a P2PMODS_* environment variable.
 
     Examples:
       p2pmods up
@@ -407,7 +420,7 @@ def open_(data: Path | None, show: bool) -> None:
 def peers(data: Path | None, as_json: bool) -> None:
     """List teammates and other peers, and the traffic with each.
 
-    Shows each peer's name, swarm, state, address, round-trip time and version. If there are no peers, it explains
+    Shows each peer's name, team, state, address, round-trip time and version. If there are no peers, it explains
     why.
 
     Examples:
@@ -474,21 +487,21 @@ def doctor(data: Path | None, as_json: bool) -> int:
 
 
 @app.command()
+@data_option
 @json_option
-@with_settings
-def config(flags: Flags, as_json: bool) -> None:
-    """Show the effective settings and their sources.
+def clean(data: Path | None, as_json: bool) -> None:
+    """Free disk space by removing modules that no project needs.
 
-    In order of precedence, a setting comes from a flag, a P2PMODS_* environment variable, config.toml, `go env` or
-    its default. Secrets are hidden. It also shows which changes a running node applies only after a restart.
+    Keeps what your projects and your teammates' projects need, what was published, and what may not be available
+    again: private modules, imported ones and those from version control. Go's module cache is not changed. The node
+    does not have to be running.
 
     Examples:
-      p2pmods config
-      p2pmods config --json
+      p2pmods clean
     """
-    from p2pmods.cli.commands.config import show
+    from p2pmods.cli.commands.clean import clean
 
-    show(flags, as_json=as_json)
+    clean(data, as_json=as_json)
 
 
 @app.command()
@@ -559,7 +572,7 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
     """Configure the `go` command to use p2pmods.
 
     Puts the node first in GOPROXY with `go env -w`, so that you no longer need `p2pmods run`. If the node is not
-    running, `go` falls back to your previous proxy. To also keep the node running, use `p2pmods init`.
+    running, `go` falls back to your previous proxy. This is one step of `p2pmods init`, and `p2pmods off` undoes it.
 
     Examples:
       p2pmods setup
@@ -582,11 +595,58 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
 
 @app.command()
 @data_option
+def off(data: Path | None) -> None:
+    """Turn p2pmods off, and keep its cache and your team.
+
+    Restores your previous GOPROXY, stops the node and keeps it from starting at login. Your team's private module
+    paths stay in GOPRIVATE, so that `go` does not send them to public servers. `p2pmods on` undoes this.
+
+    Examples:
+      p2pmods off
+    """
+    from p2pmods.cli.commands.on_off import off
+
+    off(data)
+
+
+@app.command()
+@data_option
+def on(data: Path | None) -> None:
+    """Turn p2pmods on again.
+
+    Undoes `p2pmods off`: starts the node, restores its service and makes the `go` command use it as before.
+
+    Examples:
+      p2pmods on
+    """
+    from p2pmods.cli.commands.on_off import on
+
+    on(data)
+
+
+@app.command()
+@data_option
+def start(data: Path | None) -> None:
+    """Start the node in the background.
+
+    Uses the service if `p2pmods init` has installed one. Does nothing if the node is running, and does not make the
+    `go` command use it.
+
+    Examples:
+      p2pmods start
+    """
+    from p2pmods.cli.commands.service import start
+
+    start(data)
+
+
+@app.command()
+@data_option
 def stop(data: Path | None) -> None:
     """Stop the running node.
 
     Waits for downloads in progress to finish. A service starts the node again at your next login and, after `p2pmods
-    init` or `p2pmods join`, at the next request from `go`.
+    init` or `p2pmods join`, at the next request from `go`. To keep it stopped, use `p2pmods off`.
 
     Examples:
       p2pmods stop
@@ -601,7 +661,7 @@ def stop(data: Path | None) -> None:
 def restart(data: Path | None) -> None:
     """Restart the node, or start it if it is stopped.
 
-    Use it after an upgrade or a change to config.toml. Downloads in progress finish first.
+    This is `p2pmods stop` and `p2pmods start` in one step. Downloads in progress finish first.
 
     Examples:
       p2pmods restart
@@ -687,19 +747,22 @@ def version_() -> None:
 
 @app.command(name="help")
 @click.argument("command", metavar="[COMMAND]", nargs=-1, shell_complete=complete_commands)
+@click.option("--all", "everything", is_flag=True, help="List every command.")
 @click.pass_context
-def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
-    """Show the help for a command.
+def help_(ctx: click.Context, command: tuple[str, ...], everything: bool) -> None:
+    """Show the help for a command, or list all commands.
 
-    Without COMMAND, lists all commands.
+    Without COMMAND, lists the everyday commands. With --all, lists the others too.
 
     Examples:
       p2pmods help run
-      p2pmods help swarm join
+      p2pmods help team invite
+      p2pmods help --all
     """
-    show_help(ctx, command)
+    show_help(ctx, command, everything=everything)
 
 
+app.add_command(command_groups.config)
 app.add_command(command_groups.projects)
 app.add_command(team_commands.team)
 app.add_command(command_groups.swarm)

@@ -14,11 +14,12 @@ from p2pmods.config.broken_files import Tolerance, tolerance
 TOLERANT_COMMANDS: Final = frozenset(
     {
         *("status", "doctor", "config", "logs", "open", "peers", "offered", "why", "alarms", "version"),
-        *("stop", "pause", "rm", "verify", "uninstall", "setup --undo"),
+        *("stop", "off", "pause", "rm", "verify", "uninstall", "setup --undo"),
         *("service status", "service remove", "build-cache status", "build-cache off"),
         *("token list", "token revoke", "swarm list", "swarm leave", "swarm rotate", "team list"),
     }
 )
+_EXCEPTIONS: Final = (["config", "set"], ["config", "unset"], ["alarms", "unfreeze"])  # These restart the node.
 
 
 def tolerate_broken_files() -> bool:
@@ -30,7 +31,7 @@ def tolerate_broken_files() -> bool:
         return False
     words = [*context.command_path.split()[1:], *["--undo"] * bool(context.params.get("undo"))]
     is_checking = words in (["doctor"], ["status"])
-    if TOLERANT_COMMANDS & {" ".join(words[:1]), " ".join(words)}:
+    if words[:2] not in _EXCEPTIONS and TOLERANT_COMMANDS & {" ".join(words[:1]), " ".join(words)}:
         # These two report the problems themselves, together with those that the node has found.
         tolerance.set(Tolerance(None if is_checking else warn))
     return is_checking

@@ -6,8 +6,16 @@ from pathlib import Path
 
 import click
 
-from p2pmods.cli.help_format import AlarmGroup, CommandGroup
-from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
+from p2pmods.cli.help_format import AlarmGroup, CommandGroup, NodeGroup
+from p2pmods.cli.options import (
+    Flags,
+    complete_files,
+    data_option,
+    json_option,
+    with_default,
+    with_settings,
+    yes_option,
+)
 
 
 @click.group(cls=CommandGroup, invoke_without_command=True)
@@ -418,6 +426,96 @@ def clear_alarms(names: tuple[str, ...], everything: bool, data: Path | None, as
     return clear(list(names), data, everything=everything, as_json=as_json)
 
 
+@alarms.command(name="unfreeze")
+@click.option(
+    "--trust",
+    type=click.Choice(["local", "conflicting"]),
+    default="local",
+    show_default=True,
+    help="Trust this one of the two trees that `p2pmods alarms show` lists.",
+)
+@yes_option
+@data_option
+def unfreeze_alarms(trust: str, is_sure: bool, data: Path | None) -> None:
+    """Accept records from a frozen checksum database again.
+
+    The node freezes a checksum database that has signed two conflicting trees. First find out which tree other users
+    see. This command asks for confirmation, clears the alarm and restarts the node. The evidence is kept.
+
+    Examples:
+      p2pmods alarms unfreeze
+      p2pmods alarms unfreeze --trust conflicting
+    """
+    from p2pmods.cli.commands.unfreeze import unfreeze
+
+    unfreeze(data, trusts_local=trust == "local", skip_confirmation=is_sure)
+
+
+@click.group(cls=NodeGroup, invoke_without_command=True)
+@json_option
+@with_settings
+def config(flags: Flags, as_json: bool) -> None:
+    """Show or change the settings.
+
+    Without a subcommand, shows each setting and its source. In order of precedence, that is a flag, a P2PMODS_*
+    environment variable, config.toml, `go env` or the default. Secrets are hidden.
+
+    Examples:
+      p2pmods config
+      p2pmods config set disk_limit 20GB
+      p2pmods config unset disk_limit
+    """
+    ctx = click.get_current_context()
+    if ctx.invoked_subcommand is None:
+        from p2pmods.cli.commands.config import show
+
+        show(flags, as_json=as_json)
+    elif as_json or any(value is not None for key, value in flags.items() if key != "data"):
+        ctx.fail(f"`config {ctx.invoked_subcommand}` accepts no flag other than --data")
+    ctx.default_map = {name: {"data": flags["data"]} for name in config.commands}
+
+
+def _complete_keys(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+    from p2pmods.config.settings import BY_KEY
+
+    return [key for key in BY_KEY if key.startswith(incomplete)]
+
+
+@config.command(name="set")
+@click.argument("key", metavar="KEY", shell_complete=_complete_keys)
+@click.argument("value", metavar="VALUE", shell_complete=complete_files)
+@data_option
+def config_set(key: str, value: str, data: Path | None) -> None:
+    """Change a setting and apply it.
+
+    Checks the value, saves it in config.toml and restarts the node if it is running. If the node cannot start, the
+    change is undone. Separate the items of a list with commas.
+
+    Examples:
+      p2pmods config set cooldown 7d
+      p2pmods config set peers 10.1.2.3,10.1.2.4
+    """
+    from p2pmods.cli.commands.config_set import change_setting
+
+    change_setting(key, value, data)
+
+
+@config.command(name="unset")
+@click.argument("key", metavar="KEY", shell_complete=_complete_keys)
+@data_option
+def config_unset(key: str, data: Path | None) -> None:
+    """Restore the default of a setting and apply it.
+
+    Removes the setting from config.toml and restarts the node if it is running.
+
+    Examples:
+      p2pmods config unset cooldown
+    """
+    from p2pmods.cli.commands.config_set import change_setting
+
+    change_setting(key, None, data)
+
+
 @click.group(cls=CommandGroup, invoke_without_command=True)
 @click.pass_context
 def service(ctx: click.Context) -> None:
@@ -455,14 +553,14 @@ def service_install(flags: Flags) -> None:
 def service_start() -> None:
     """Start the service's node unless it is running.
 
-    Without a service manager, as in a container, put this command in the entrypoint or your shell's startup file.
+    Unlike `p2pmods start`, this prints nothing, and does nothing while p2pmods is off.
 
     Examples:
       p2pmods service start
     """
-    from p2pmods.cli.commands.service import start
+    from p2pmods.cli.commands.service import start_quietly
 
-    start()
+    start_quietly()
 
 
 @service.command(name="remove")

@@ -1,4 +1,4 @@
-"""The click classes that lay out `--help`, and the hints for commands that do not exist, such as `start`."""
+"""The click classes that lay out `--help`, and the hints for commands that do not exist, such as `serve`."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ if TYPE_CHECKING:
 
     from click.shell_completion import CompletionItem
 
+    Sections = Mapping[str, tuple[str, ...]]
+
 # Commands that people expect, and the advice for each.
 _COMMAND_HINTS: Final = {
     **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
-    **dict.fromkeys(("start", "serve"), ("start a node", "up")),
+    "serve": ("start the node", "start"),
     "install": ("set up this machine", "init"),
     "invite": ("print a team's invite", "team invite"),
     "leave": ("leave a team", "team leave"),
@@ -30,6 +32,7 @@ _WITH_RUNNING_NODE: Final = {
     **dict.fromkeys(("run", "get", "export", "publish"), "only --private and --offline apply"),
     **dict.fromkeys(("import", "share"), "it keeps its own settings"),
 }
+_ALL_COMMANDS: Final = "p2pmods.all_commands"  # The key in `Context.meta` that `help --all` sets.
 _EXAMPLES: Final = "Examples:\n"
 
 
@@ -92,29 +95,37 @@ class CommandGroup(DocumentedCommand, click.Group):
     command_class = NodeCommand
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        self.write_commands(formatter, "Commands", self.list_commands(ctx))
+        self.write_commands(formatter, "Commands", self.list_commands(ctx), max(map(len, self.commands)))
 
-    def write_commands(self, formatter: click.HelpFormatter, title: str, names: list[str]) -> None:
+    def write_commands(self, formatter: click.HelpFormatter, title: str, names: Sequence[str], width: int) -> None:
         shown = [(name, self.commands[name]) for name in names if not self.commands[name].hidden]
         with formatter.section(title):
-            longest = max(map(len, self.commands))  # Align the columns across all sections.
             formatter.write_dl(
                 [
-                    (name.ljust(longest), command.get_short_help_str(limit=1000).removesuffix("."))
+                    (name.ljust(width), command.get_short_help_str(limit=1000).removesuffix("."))
                     for name, command in shown
                 ]
             )
 
 
+class NodeGroup(NodeCommand, CommandGroup):
+    """A group that accepts the node flags when it runs without a subcommand."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_options(ctx, formatter)
+        self.format_commands(ctx, formatter)
+
+
 class AppGroup(CommandGroup):
-    """The `p2pmods` command. Its help lists the commands in sections.
+    """The `p2pmods` command. Its help lists the commands in `sections`, and `help --all` adds `more_sections`.
 
     For a name in _COMMAND_HINTS, it fails with a hint that names the right command.
     """
 
-    def __init__(self, *args: Any, sections: Mapping[str, tuple[str, ...]], **kwargs: Any) -> None:
+    def __init__(self, *args: Any, sections: Sections, more_sections: Sections, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._sections = sections
+        self._more_sections = more_sections
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the commands in the order in which they were defined."""
@@ -126,11 +137,10 @@ class AppGroup(CommandGroup):
         click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        grouped = {name for names in self._sections.values() for name in names}
-        others = [name for name in self.commands if name not in grouped]
-        for title, names in self._sections.items():
-            present = [name for name in names if name in self.commands]
-            self.write_commands(formatter, title, present + others * (title == "Manage"))
+        sections = {**self._sections, **(self._more_sections if ctx.meta.get(_ALL_COMMANDS) else {})}
+        width = max(len(name) for names in sections.values() for name in names)
+        for title, names in sections.items():
+            self.write_commands(formatter, title, names, width)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -156,10 +166,11 @@ class AlarmGroup(CommandGroup):
         return super().resolve_command(ctx, args)
 
 
-def show_help(ctx: click.Context, names: tuple[str, ...]) -> None:
-    """Print the help of the command at the path `names` below the parent of `ctx`, as for `help swarm join`."""
+def show_help(ctx: click.Context, names: tuple[str, ...], *, everything: bool) -> None:
+    """Print the help of the command at the path `names` below the parent of `ctx`, as for `help team list`."""
     parent_ctx = ctx.parent
     assert parent_ctx is not None
+    ctx.meta[_ALL_COMMANDS] = everything
     for name in names:
         group = parent_ctx.command
         if not isinstance(group, click.Group):

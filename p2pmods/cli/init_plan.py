@@ -123,7 +123,7 @@ class Plan:
                     "while a teammate is offline (--replicate own keeps only yours)."
                 )
         if self.public is False:
-            yield "Leave the public swarm, so that only teammates can connect (--public stays in it)."
+            yield "Let only teammates connect to the node (--public also shares public modules with the whole LAN)."
         elif self.public or (self.team is None and self.service.is_needed and _is_open(self.service.config)):
             yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
 
@@ -136,7 +136,7 @@ class Plan:
                 else "Downloads fail while the node is stopped."
             )
             purpose = ", so that `go` gets private modules from teammates" if self.patterns else ""
-            yield f"Make the node the only proxy in GOPROXY (strict mode){purpose}. {implication}"
+            yield f"Make the node the only proxy in GOPROXY{purpose}. {implication}"
         elif not self.go.is_empty:
             patterns = self.teams.private_patterns()
             private = f", and keep {patterns} in GOPRIVATE" if patterns else ""
@@ -155,7 +155,7 @@ def make_plan(request: Request, *, may_ask: bool) -> Plan:
     """
     if request.private is not None and request.name is None:
         raise UsageError(
-            f"--private needs a team name{HINT}run `{suggest('init TEAM --private LIST')}`, or set GOPRIVATE"
+            f"--private needs a team name{HINT}run `{suggest('team create NAME --private LIST')}`, or set GOPRIVATE"
         )
     service = plan_service(request.flags)
     return _make_plan(request, service, _plan_team(request, service.config, may_ask=may_ask))
@@ -180,7 +180,7 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
     teams = {**memberships.teams, **({team.wanted.name: team.wanted} if team else {})}
     if request.build_cache and not teams:
         raise UsageError(
-            f"--build-cache needs a team{HINT}create one with `{suggest('init TEAM --build-cache')}`, or join one"
+            f"--build-cache needs a team{HINT}run `{suggest('team create NAME --build-cache')}`, or join a team"
         )
     paths = SharedPaths(swarms=tuple(teams.values()))
     mode, go = plan_go_settings(config, paths)
@@ -214,7 +214,9 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
     else:
         return None
     if not config.mesh or config.sumdb is None:
-        advice = "set mesh = true" if not config.mesh else "turn on the checksum database (GOSUMDB, or `sumdb`)"
+        advice = "turn on the checksum database (GOSUMDB, or `sumdb`)"
+        if not config.mesh:
+            advice = f"run `{suggest('config set mesh true')}`"
         raise UserError(
             f"cannot use team {wanted.name}: peer sharing is off, because {SUMDB_OFF if config.mesh else MESH_OFF}"
             f"{', so no policy will arrive' if wanted.team_id else ''}"

@@ -109,7 +109,7 @@ def move_goproxy(data: Path, old_port: int, new_port: int) -> None:
     try:
         _move_goproxy(data, old_port, new_port)
     except UserError as error:
-        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('setup')}` again")
+        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('init')}`")
 
 
 def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:

@@ -53,7 +53,7 @@ def team_create(
 ) -> None:
     """Set up this machine and create a team that it administers.
 
-    Does everything that `p2pmods init` does, leaves the public swarm, and prints the command that teammates run to
+    Does everything that `p2pmods init` does, shares only with the team, and prints the command that teammates run to
     join. It also prints the recovery code, which appoints administrators. The code is not stored, so keep it safe.
 
     Examples:

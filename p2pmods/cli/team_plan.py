@@ -73,7 +73,7 @@ def choose_team(data: Path, name: str | None) -> PrivateSwarm:
     if (team := teams.get(next(iter(teams), "") if name is None else name)) is None:
         raise UserError(
             f"this machine is not in a team{'' if name is None else f' named {printable(name)}'}",
-            hint=f"create one with `{suggest('team create NAME')}`, or list yours with `{suggest('swarm list')}`",
+            hint=f"create one with `{suggest('team create NAME')}`, or list yours with `{suggest('status')}`",
         )
     return team
 

@@ -61,7 +61,7 @@ def restart_problem(report: ConfigReport) -> Problem | None:
     if not (keys := report["restart_needed"]):
         return None
     text = f"the node needs a restart to apply the changed setting{'s' * (len(keys) > 1)} {', '.join(keys)}"
-    return Problem(text, f"run `{suggest('restart')}`, or start `{suggest('up')}` again")
+    return Problem(text, f"run `{suggest('stop')}`, then `{suggest('start')}`")
 
 
 def _value(setting: Setting, file: Mapping[str, RawValue], go: Mapping[str, str]) -> object:

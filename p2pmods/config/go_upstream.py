@@ -97,7 +97,10 @@ class GoUpstream:
         hint = f"make the upstream in `{suggest('config')}` match GOPROXY, or set no_proxy to none if it may see them"
         if self._has_own_list:
             cause = "GOPROXY has changed, and no_proxy was set for the former proxies"
-            hint = "in config.toml, set upstream to the proxies that may see them or remove no_proxy, then restart"
+            hint = (
+                f"list the proxies that may see them with `{suggest('config set upstream LIST')}`, "
+                f"or run `{suggest('config unset no_proxy')}`"
+            )
         return Problem(f"private modules are not requested from the node's upstream, because {cause}", hint)
 
     def _is_chosen(self, steps: Steps) -> bool:

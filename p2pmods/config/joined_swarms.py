@@ -379,12 +379,12 @@ class Memberships:
                 )
             raise UserError(
                 f"cannot join team {new.name}: this node is in {cause}\n"
-                f"hint: to switch teams, first run `{suggest(f'swarm leave {new.name}')}`"
+                f"hint: to switch teams, first run `{suggest(f'team leave --team {new.name}')}`"
             )
         if new.name not in self.joined and len(self.joined) >= MAX_SWARMS:
             raise UserError(
                 f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
-                f"hint: leave one first with `{suggest('swarm leave NAME')}`"
+                f"hint: leave one first with `{suggest('team leave --team NAME')}`"
             )
         if old is not None and old.team_id:
             new = replace(new, secret=old.secret)

@@ -223,7 +223,9 @@ class _Loader:
             goproxy = self._go_value("GOPROXY")
             if not goproxy:
                 reason = "the `go` command was not found" if goproxy is None else "GOPROXY is unknown"
-                self.notices.append(f"upstream is off: {reason}\nhint: set one with --upstream or P2PMODS_UPSTREAM")
+                self.notices.append(
+                    f"upstream is off: {reason}\nhint: set one with `{suggest('config set upstream URL')}`"
+                )
             self._parse_and_set(
                 "upstream", RawValue(goproxy or "off", "default" if goproxy is None else "go env GOPROXY")
             )
@@ -240,7 +242,7 @@ class _Loader:
             self._parse_and_set("upstream", RawValue("off", origin))
             self.notices.append(
                 f"upstream is off: its value ({origin}) lists only this node\n"
-                "hint: set another one with --upstream or P2PMODS_UPSTREAM"
+                f"hint: set another one with `{suggest('config set upstream URL')}`"
             )
 
     def _load_sumdb(self) -> None:
@@ -297,7 +299,7 @@ def _check_listen(config: Config) -> None:
         raise InvalidSetting(
             "listen",
             f"invalid value {str(config.listen)!r} for listen ({config.origins['listen']}): not a loopback address\n"
-            "hint: to serve other machines, set allow_remote = true in config.toml, and either run "
+            f"hint: to serve other machines, run `{suggest('config set allow_remote true')}`, and either run "
             f"`{suggest('token create NAME')}` or set api_token or allow_anonymous",
         )
 

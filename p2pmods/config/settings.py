@@ -529,6 +529,10 @@ class Config:
         "package, before the node trusts it. A value above 1 requires at least that many `signers`.",
     )
 
+    @property
+    def writes_to_bucket(self) -> bool:
+        return self.bucket is not None and (self.seed if self.bucket_write is None else self.bucket_write)
+
     def to_json(self) -> dict[str, SettingReport]:
         """Return each setting's value, without secrets, and its origin, for `p2pmods config --json`."""
         hidden = {"api_token": "(secret)"} if self.api_token else {}

@@ -49,10 +49,11 @@ def read_setup_record(data: Path) -> SetupRecord | None:
 def require_intact_record(data: Path) -> SetupRecord | None:
     """Return the record, or None if setup was never run or was undone. Raises BrokenFile."""
     hint = "restore GOPROXY with `go env -w`, then delete the file"
-    return read_json(data / FILE_NAME, MAX_FILE_SIZE, _from_json, hint=hint)
+    return read_json(data / FILE_NAME, MAX_FILE_SIZE, parse_setup_record, hint=hint)
 
 
-def _from_json(table: dict[str, object]) -> SetupRecord:
+def parse_setup_record(table: dict[str, object]) -> SetupRecord:
+    """Return the record in a JSON object. Raises KeyError and TypeError."""
     before, token = table["before"], table["token"]
     if not (before is None or isinstance(before, str)) or not (token is None or isinstance(token, str)):
         raise TypeError("before and token must be strings or null")

@@ -133,7 +133,7 @@ def read_config_file(path: Path) -> dict[str, RawValue] | None:
     data = b""
     try:
         data = read_regular(path, MAX_CONFIG_FILE_SIZE + 1)
-        table = _parse_toml(path, data)
+        table = parse_toml(path, data)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, UsageError) as error:
@@ -157,7 +157,7 @@ def _intact_lines(data: bytes) -> dict[str, object]:
     return table
 
 
-def _parse_toml(path: Path, data: bytes) -> dict[str, object]:
+def parse_toml(path: Path, data: bytes) -> dict[str, object]:
     """Parse the content of a config.toml. Raises UsageError."""
     if len(data) > MAX_CONFIG_FILE_SIZE:
         raise UsageError(f"cannot read {path}: larger than {MAX_CONFIG_FILE_SIZE} bytes")

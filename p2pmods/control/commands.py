@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.reports.dashboard import RefusedReport
     from p2pmods.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
-    from p2pmods.reports.modules import RemovalReport, SearchReport, VerifyReport, WhyReport
+    from p2pmods.reports.modules import CleanReport, RemovalReport, SearchReport, VerifyReport, WhyReport
     from p2pmods.reports.projects import ProjectsReport
     from p2pmods.reports.refusals import RefusalsReport
     from p2pmods.reports.rotation import RotationReport
@@ -243,6 +243,14 @@ async def _remove(node: CommandTarget, request: CommandRequest) -> RemovalReport
     if node.commands.bucket_url is not None:
         report["bucket"] = node.commands.bucket_url
     return report
+
+
+@command("POST", "clean")
+async def _clean(node: CommandTarget, _request: CommandRequest) -> CleanReport:
+    from p2pmods.control.cleaning import clean  # Imported late, because a temporary node never loads replication.
+
+    teams = list(filter(None, (node.swarms.invite_for(swarm["name"]) for swarm in node.swarms.report())))
+    return await trio.to_thread.run_sync(clean, node.commands, teams)
 
 
 @command("POST", "allow")

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.mesh import SwarmReport
     from p2pmods.reports.status import AttentionItem, SettingsReport, StatusReport
 
-DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
+DISK_HINT: Final = "free up disk space with `p2pmods clean`, or set P2PMODS_DATA to a directory on another disk"
 UNREACHABLE_PEER_HINT: Final = (
     "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
 )
@@ -183,7 +183,7 @@ def _checksums(report: StatusReport) -> Iterator[Finding]:
     if sumdb["state"] == "frozen":
         yield fixable("checksums", f"{name} signed conflicting trees, so new records are rejected", suggest("alarms"))
     elif sumdb["state"] == "unreached" and report["held"]["unproven"]:
-        advice = f"check the connection, or use a mirror with `--sumdb '{name} URL'`"
+        advice = "check the connection, or use a mirror with `" + suggest(f"config set sumdb '{name} URL'") + "`"
         yield failed("checksums", f"{name} has not been reached, so new modules cannot be verified", advice)
     elif sumdb["problem"]:
         yield notice("checksums", f"checksum database: {sumdb['problem']}")
@@ -317,7 +317,7 @@ def _discovery(report: StatusReport) -> Iterator[Finding]:
     health = report["health"]
     if count := health.get("silent"):
         peers = f"{count:,} peer{'s' * (count > 1)}"
-        advice = "start every node with `--peer HOST`, where HOST is a node on a wired network"
+        advice = f"run `{suggest('config set peers HOST')}` on every machine, where HOST is a node on a wired network"
         yield failed(
             "network",
             f"cannot connect to {peers} discovered by mDNS; the network may isolate its clients",
@@ -325,9 +325,10 @@ def _discovery(report: StatusReport) -> Iterator[Finding]:
         )
     if report["mesh"].get("mdns") and (problem := health.get("mdns")):
         text = f"cannot discover peers with mDNS: {Problem.parse(problem).text}"
-        yield _connection_failure("mDNS", Problem(text, "allow UDP port 5353, or connect with `--peer HOST`"))
+        advice = f"allow UDP port 5353, or connect with `{suggest('config set peers HOST')}`"
+        yield _connection_failure("mDNS", Problem(text, advice))
     if health.get("vpn") == "alone":
-        advice = "to share over the VPN, restart the node with `--peer-listen VPN_ADDRESS:3071`"
+        advice = f"to share over the VPN, run `{suggest('config set peer_listen VPN_ADDRESS:3071')}`"
         yield failed("VPN", "the only network is a VPN, which is not used for peers by default", advice)
 
 
@@ -335,7 +336,7 @@ def _uploads(report: StatusReport) -> Iterator[Finding]:
     """Check that uploads are on. The `metered` setting and a low battery suspend them without being a problem."""
     mesh = report["mesh"]
     if mesh.get("code") == Code.METERED and report.get("settings", {}).get("detects_metered"):
-        advice = "if this connection has no data cap, restart the node with `--metered no`"
+        advice = f"if this connection has no data cap, run `{suggest('config set metered no')}`"
         yield failed("metered", f"uploads are suspended ({mesh['reluctance']})", advice)
     if mesh["state"] == "paused":
         yield notice("metered", "uploads are paused", f"resume uploads with `{suggest('resume')}`")
@@ -354,7 +355,8 @@ def _projects(report: StatusReport) -> Iterator[Finding]:
         return
     if replication["code"] == Code.NO_SPACE:
         advice = (
-            f"raise `disk_limit`, free up disk space, or remove a project with `{suggest('projects remove DIR')}`"
+            f"run `{suggest('clean')}`, raise the limit with `{suggest('config set disk_limit SIZE')}`, "
+            f"or remove a project with `{suggest('projects remove DIR')}`"
         )
         yield notice("projects", f"files that projects need are not being kept: {replication['problem']}", advice)
     if count := projects["single"]:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.config.off_record import is_off
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
@@ -39,7 +40,15 @@ def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") ->
         uses_node = record is not None and SelfAddresses(Address("", 0), record.node).matches(first.strip())
     strict = uses_node and not fallbacks
     exposes = gonoproxy == VIA_NODE and not strict
-    return {"set_up": record is not None, "uses_node": uses_node, "strict": strict, "exposes_private": exposes}
+    go: GoReport = {
+        "set_up": record is not None,
+        "uses_node": uses_node,
+        "strict": strict,
+        "exposes_private": exposes,
+    }
+    if is_off(data):
+        go["off"] = True
+    return go
 
 
 def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:
@@ -49,7 +58,7 @@ def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:
 
 def is_untouched(report: StatusReport, go: GoReport) -> bool:
     """Return whether nothing is set up: no node has run, `go` is unchanged, and no team has been joined."""
-    return report["node_id"] is None and not go["set_up"] and not teams(report.get("swarms", []))
+    return report["node_id"] is None and not (go["set_up"] or go.get("off")) and not teams(report.get("swarms", []))
 
 
 def is_server(report: StatusReport) -> bool:
@@ -67,7 +76,7 @@ def verdict(report: StatusReport, attention: list[AttentionItem]) -> VerdictRepo
     go = report["go"]
     if not is_available(report):
         text = "p2pmods is not set up yet." if is_untouched(report, go) else "p2pmods is not running."
-        return {"ok": False, "text": text, "attention": attention}
+        return {"ok": False, "text": "p2pmods is off." if go.get("off") else text, "attention": attention}
     state = "is running" if report["api"] else "starts on demand"
     is_used = go["uses_node"] or is_server(report)
     if not is_used:

@@ -71,6 +71,19 @@ def is_offline(upstream: UpstreamStatistics, *, now: float) -> bool:
     )
 
 
+def evictable_zips(store: Store) -> list[StoredZip]:
+    """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
+    store.flush()
+    page, after = store.zips_page(None)
+    found = page
+    while after is not None:
+        stop_if_cancelled()
+        page, after = store.zips_page(after)
+        found += page
+    linked = store.find_linked_zips()
+    return [entry for entry in found if entry.key not in linked]
+
+
 class DiskLimiter:
     """Evicts zips to keep the store within its size limit.
 
@@ -196,7 +209,7 @@ class DiskLimiter:
     def _evict_duplicates(self, module_cache: ModuleCache) -> None:
         """Evict copies of zips in the module cache until there is enough space. The node can still serve them."""
         freed: list[int] = []
-        for entry in sorted(self._all_zips(), key=lambda entry: -entry.size):
+        for entry in sorted(evictable_zips(self._store), key=lambda entry: -entry.size):
             stop_if_cancelled()
             if self._store.low_space_message() is None:
                 break
@@ -222,7 +235,7 @@ class DiskLimiter:
         except OSError:
             return
         if (missing := min(disk.total // 8, self._limits.free_bytes_with_bucket) - disk.free) > 0:
-            uploaded, _, _ = self._unneeded(self._all_zips(), self.demand())
+            uploaded, _, _ = self._unneeded(evictable_zips(self._store), self.demand())
             if freed := self._evict(select_by_size(uploaded, missing), "low disk space, and the bucket has a copy"):
                 log.info("low disk space; evicted zips that are in the bucket", files=len(freed), bytes=sum(freed))
 
@@ -259,7 +272,7 @@ class DiskLimiter:
                 )
 
     async def _choose(self, used_bytes: int, limit: int) -> list[StoredZip]:
-        zips, demand = await trio.to_thread.run_sync(lambda: (self._all_zips(), self.demand()))
+        zips, demand = await trio.to_thread.run_sync(lambda: (evictable_zips(self._store), self.demand()))
         uploaded, ordered, queued = await trio.to_thread.run_sync(self._unneeded, zips, demand)
         size = bytes_to_evict(used_bytes, limit)
         if self._is_offline():
@@ -302,18 +315,6 @@ class DiskLimiter:
             eviction_order(groups[None], now=now, in_use_duration=in_use),
             eviction_order(groups[False], now=now, in_use_duration=in_use),
         )
-
-    def _all_zips(self) -> list[StoredZip]:
-        """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
-        self._store.flush()
-        page, after = self._store.zips_page(None)
-        found = page
-        while after is not None:
-            stop_if_cancelled()
-            page, after = self._store.zips_page(after)
-            found += page
-        linked = self._store.find_linked_zips()
-        return [entry for entry in found if entry.key not in linked]
 
     async def _find_on_peers(self, ordered: list[StoredZip], size: int) -> set[FileKey]:
         """Return those of the `ordered` zips that peers also have, stopping once `size` bytes are found."""

@@ -69,6 +69,8 @@ def build_control(
         is_scanned=lambda: ingest.maintenance.is_scanned,
         build_status=StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions).report,
     )
+    commands.is_offline = lambda: upstream.client.is_offline
+    commands.writes_to_bucket = config.writes_to_bucket
     commands.cooldown_report = fetch.cooldown.report
     file_commands = FileCommands(
         store,

@@ -112,7 +112,7 @@ def _build_bucket_writer(
 ) -> BucketWriter | None:
     """Build the task that uploads to the bucket, or return None if the node does not write to one."""
     config, store, queue = context.config, context.store, context.store.bucket_queue
-    if bucket is None or not (config.seed if config.bucket_write is None else config.bucket_write):
+    if bucket is None or not config.writes_to_bucket:
         return None
     from p2pmods.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.sharing.bucket_files import FileUploader

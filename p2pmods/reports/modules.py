@@ -1,9 +1,9 @@
-"""The reports on modules in the cache: `why`, `verify`, `rm`, `publish` and `import`."""
+"""The reports on modules in the cache: `why`, `verify`, `rm`, `clean`, `publish` and `import`."""
 
 from typing import Any, NotRequired, Required, TypedDict
 
 from p2pmods.reports.alarms import AlarmSummary
-from p2pmods.reports.common import SourceReport
+from p2pmods.reports.common import SourceReport, TrafficReport
 from p2pmods.reports.projects import TeamUseReport
 
 
@@ -208,3 +208,13 @@ class LocationsReport(TypedDict):
     nowhere: list[Any]
     denied: NotRequired[list[DeniedVersion]]  # the versions of the requested files that the node refuses
     toolchain: str | None
+
+
+class CleanReport(TypedDict):
+    """`clean --json`: the zips that were evicted, and those that were kept. Published zips are always kept."""
+
+    freed: TrafficReport
+    projects: TrafficReport  # needed by this machine's projects
+    team: TrafficReport  # needed by teammates' projects
+    irreplaceable: TrafficReport  # needed by no project, but perhaps not available again
+    offline: bool  # whether the upstream is off or known to be unreachable

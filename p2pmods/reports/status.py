@@ -156,6 +156,7 @@ class GoReport(TypedDict):
     uses_node: bool  # whether the node is the first entry of GOPROXY
     strict: bool  # whether it is the only entry
     exposes_private: NotRequired[bool]  # whether GONOPROXY routes private paths to the node, but GOPROXY does not
+    off: NotRequired[bool]  # present after `p2pmods off`, until `p2pmods on`
 
 
 class SettingsReport(TypedDict, total=False):

@@ -22,6 +22,7 @@ VERBS = {
     *("Check", "Clear", "Configure", "Copy", "Create", "Diagnose", "Disable", "Enable", "Import", "Install", "Join"),
     *("Leave", "List", "Open", "Pause", "Prefetch", "Print", "Publish", "Remove", "Resume", "Revoke", "Run", "Serve"),
     *("Add", "Restart", "Set", "Share", "Show", "Start", "Stop", "Accept", "Appoint", "Change", "Make", "Replace"),
+    *("Free", "Restore", "Turn"),
 }
 
 
@@ -78,6 +79,23 @@ def test_the_top_level_help_says_what_p2pmods_is() -> None:
 def test_the_help_lists_the_commands_for_a_new_user_first() -> None:
     section = help_text("p2pmods").partition("\nGet started:\n")[2].partition("\n\n")[0]
     assert [line.split()[0] for line in section.splitlines()][:3] == ["init", "team", "join"]
+
+
+def listed_commands(text: str) -> list[str]:
+    return re.findall(r"^  ([a-z-]+)  +[A-Z]", text, re.MULTILINE)
+
+
+def test_the_help_is_short_and_all_lists_every_command() -> None:
+    short = help_text("p2pmods")
+    assert len(short.splitlines()) <= 45
+    assert len(listed_commands(short)) <= 20
+    assert "p2pmods help --all" in short
+    assert sorted(listed_commands(p2pmods_in_process("help", "--all").out)) == sorted(app.commands)
+
+
+def test_a_command_that_the_help_omits_is_still_completed() -> None:
+    assert "restart" not in listed_commands(help_text("p2pmods"))
+    assert "restart" in [item.value for item in app.shell_complete(click.Context(app), "re")]
 
 
 def test_the_version_command_prints_the_same_as_the_flag() -> None:
@@ -152,7 +170,7 @@ def test_a_command_without_node_flags_does_not_mention_them() -> None:
         ("status --json=yes", "flag --json does not take a value", "status --help"),
         ("status --data=", "invalid value for --data: the directory name is empty", "status --help"),
         ("stop now", "unexpected extra argument (now)", "stop --help"),
-        ("start", "unknown command 'start'", "up"),
+        ("serve", "unknown command 'serve'", "start"),
         ("quit", "unknown command 'quit'", "stop"),
         ("go build", "unknown command 'go'", "run -- go build ./..."),
         ("alarms 3f9a", "unknown command '3f9a'", "alarms show ID"),

@@ -147,7 +147,7 @@ function drawVerdict({ ok, text, attention }) {
 function verdict() {
   const { ok, text, attention } = status.verdict;
   if (status.go.uses_node || status.go.set_up || status.https || status.serves_remote) return status.verdict;
-  const setup = hint(teams().some((team) => team.patterns) ? "setup --strict" : "setup");
+  const setup = hint(status.go.off ? "on" : "init");
   const advice = {
     text: "GOPROXY in Go's env file does not begin with this node",
     hint: `run \`${setup}\` to make \`go\` use it`,

@@ -27,7 +27,6 @@ from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_fil
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.service.activation import activate
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.settings import BY_KEY
@@ -80,9 +79,7 @@ def _warn_of_ignored_flags(data: Path, flags: Mapping[str, object]) -> None:
         if key not in applied and value not in (None, [])
     ]
     if ignored:
-        advice = f"to change the node's settings, run `{suggest('stop')}` first"
-        if (settings := settings_for(data)) is not None and settings.socket is not None:
-            advice = f"to change the node's settings, edit config.toml and run `{suggest('restart')}`"
+        advice = f"change the node's settings with `{suggest('config set KEY VALUE')}`"
         warn(f"ignoring {', '.join(ignored)} because the node is already running\nhint: {advice}")
 
 

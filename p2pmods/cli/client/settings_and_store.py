@@ -127,7 +127,7 @@ def opened_store(data: Path) -> Iterator[Store]:
     from p2pmods.store.store import Store
 
     if not (data / "modules").is_dir():
-        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('up')}`")
+        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('start')}`")
     store = Store.open(data, limits=StoreLimits())
     try:
         yield store

@@ -113,7 +113,7 @@ class _DirectoryState:
         local_files = local_files_in(store, config)
         projects = Projects(self.data, time.time, ProjectLimits())
         projects.missing = {project.directory for project in projects.all() if not os.path.isdir(project.directory)}  # noqa: PTH112
-        return StoreCommands(
+        commands = StoreCommands(
             store,
             local_files,
             ProjectReports(projects, store, local_files),
@@ -123,6 +123,9 @@ class _DirectoryState:
             is_scanned=lambda: config is not None,
             build_status=partial(self._status, config),
         )
+        commands.is_offline = lambda: config is None or config.offline or config.texts["upstream"] == "off"
+        commands.writes_to_bucket = config is not None and config.writes_to_bucket
+        return commands
 
     @cached_property
     def swarms(self) -> SwarmControl:

@@ -51,5 +51,5 @@ def restart_hint(data: Path | None = None) -> str:
     from p2pmods.cli.service.settings import settings_for
 
     if data is not None and settings_for(data) is not None:
-        return f"restart the node with `{suggest('restart')}`"
+        return f"restart the node: run `{suggest('stop')}`, then `{suggest('start')}`"
     return f"stop the node with `{suggest('stop')}`, then start it again"

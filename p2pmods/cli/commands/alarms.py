@@ -38,7 +38,7 @@ EXIT_FAILURE: Final = 1
 def list_alarms(data: Path | None, *, as_json: bool) -> None:
     """Print the alarms that have not been cleared, newest last."""
     directory = data_directory(data)
-    report = _active_alarms(directory)
+    report = active_alarms(directory)
     if as_json:
         echo_json(report)
     elif not report["alarms"]:
@@ -79,7 +79,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
         raise UsageError(f"expected either alarm IDs or --all\nhint: list the IDs with `{suggest('alarms')}`")
     directory = data_directory(data)
     if everything:
-        names = [alarm["id"] for alarm in _active_alarms(directory)["alarms"]]
+        names = [alarm["id"] for alarm in active_alarms(directory)["alarms"]]
         if names and not _confirm_clear(names):
             raise UserError("canceled: no alarms were cleared")
     report: ClearReport = {"cleared": [], "cleared_before": [], "frozen": []}
@@ -94,10 +94,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
         database = printable(alarm_subject(alarm["id"]))
         echo_err(FailureLine(f"p2pmods: cannot clear alarm {alarm['short']}: {database} is still frozen"))
         echo_err(f"hint: compare the two trees with `{suggest('alarms show ' + alarm['short'])}`")
-        echo_err(
-            "hint: if the local tree is correct, stop the node, delete "
-            f"{directory / 'sumdb' / database / 'frozen.json'} and clear the alarm again"
-        )
+        echo_err(f"hint: then run `{suggest('alarms unfreeze')}`")
     return EXIT_FAILURE if report["frozen"] else 0
 
 
@@ -122,7 +119,7 @@ def _confirm_clear(ids: Sequence[str]) -> bool:
     return confirm(f"Clear {plural(len(ids), 'alarm')}{allow}?")
 
 
-def _active_alarms(data: Path) -> AlarmsReport:
+def active_alarms(data: Path) -> AlarmsReport:
     with suppress(NoStore), connect_to_node(data) as node:
         return node.get("alarms")
     return {"alarms": []}
@@ -147,13 +144,13 @@ def format_alarm(alarm: AlarmReport, data: Path) -> list[str]:
             for text in (result["sha256"], f"compiled by {result['by']}")
         ]
     else:
-        rows += [("Reason", printable(alarm["text"], 2000)), *_tree_rows(facts)]
+        rows += [("Reason", printable(alarm["text"], 2000)), *tree_rows(facts)]
     rows += [("Evidence", path) for path in _evidence_paths(alarm["evidence"], data / "evidence")]
     rows.append(("Status", "cleared" if alarm["cleared"] else "active"))
     labels = [label for label, _ in rows]
     cells = [("" if i and label == labels[i - 1] else label, text) for i, (label, text) in enumerate(rows)]
     lines = [FailureLine(f"Alarm {alarm['short']}: {alarm_summary(alarm)}"), "", *table(cells, indent="  ")]
-    return lines if alarm["cleared"] else [*lines, "", *hint_lines(*_steps(alarm, data))]
+    return lines if alarm["cleared"] else [*lines, "", *hint_lines(*_steps(alarm))]
 
 
 def _mismatch_rows(facts: AlarmFacts) -> list[tuple[str, str]]:
@@ -175,7 +172,7 @@ def _signature_rows(result: SignedContent) -> list[tuple[str, str]]:
     ]
 
 
-def _tree_rows(facts: AlarmFacts) -> list[tuple[str, str]]:
+def tree_rows(facts: AlarmFacts) -> list[tuple[str, str]]:
     rows = []
     for label, tree in (("Local tree", facts.get("ours")), ("Conflicting tree", facts.get("theirs"))):
         if tree:
@@ -191,7 +188,7 @@ def _evidence_paths(names: str | None, folder: Path) -> list[str]:
     return [str(folder / found[0])] if len(found) == 1 else [str(folder), *found]
 
 
-def _steps(alarm: AlarmReport, data: Path) -> list[str]:
+def _steps(alarm: AlarmReport) -> list[str]:
     """Return the steps that resolve an alarm, in order."""
     facts = alarm["facts"] or {}
     done = f"when it is resolved, run `{suggest('alarms clear ' + alarm['short'])}`"
@@ -202,10 +199,8 @@ def _steps(alarm: AlarmReport, data: Path) -> list[str]:
     if not is_frozen:
         return [alarm_advice(alarm), done]
     name = printable(facts["database"])
-    state_dir, served_dir = data / "sumdb" / name, data / "modules" / "sumdb" / name
     return [
-        f"find out which tree other users of {name} see, then run `{suggest('stop')}`",
-        f"if they see the local tree, delete {state_dir / 'frozen.json'}",
-        f"if they see the conflicting tree, delete {state_dir} and {served_dir}",
-        done,
+        f"find out which tree other users of {name} see",
+        f"if they see the local tree, run `{suggest('alarms unfreeze')}`",
+        f"if they see the conflicting tree, run `{suggest('alarms unfreeze --trust conflicting')}`",
     ]

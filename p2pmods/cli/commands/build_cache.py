@@ -108,7 +108,7 @@ def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str
     if not has_team:
         yield (
             "compiled packages are shared only within a team, and this machine is in none\n"
-            f"hint: create one with `{suggest('init TEAM')}`, or join one with `{suggest('join INVITE')}`"
+            f"hint: create one with `{suggest('team create NAME')}`, or join one with `{suggest('join INVITE')}`"
         )
     if node["api"] is None:
         yield f"nothing is shared while the node is not running\nhint: {start_hint(data)}"
@@ -121,7 +121,7 @@ def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str
     if node["api"] is not None and not node["go"]["uses_node"]:
         yield (
             f"`go` does not use the node, so only builds under `{suggest('run')}` share packages\n"
-            f"hint: run `{suggest('setup')}` to include all builds"
+            f"hint: run `{suggest('init')}` to include all builds"
         )
 
 

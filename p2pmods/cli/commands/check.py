@@ -310,7 +310,7 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
     if verdict.holders is None:
         notes += [
             "Peers were not checked, because the node is not running.",
-            f"hint: start it with `{suggest('up')}`",
+            f"hint: start it with `{suggest('start')}`",
         ]
     return [*lines, *notes, _prefetch_hint(directory)]
 

@@ -252,7 +252,7 @@ def check_port(config: Config, node: RunningNode | None, *, on_demand: bool) -> 
         return passed("port", f"{config.listen} is in use by {holder}; the node will pick a free port")
     if holder is not None:
         other = f"{str(config.listen).rpartition(':')[0]}:{config.listen.port - 1}"
-        remedy = f"stop that program, or choose another port with `export P2PMODS_LISTEN={other}`"
+        remedy = f"stop that program, or choose another port with `{suggest(f'config set listen {other}')}`"
         return failed("port", f"{config.listen} is in use by {holder}", remedy)
     return passed("port", f"{config.listen} is free")
 
@@ -290,7 +290,9 @@ def check_goproxy(
         text = f"`go` uses {shown} instead of the node"
         if os.environ.get("GOPROXY"):
             return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
-        return fixable("GOPROXY", text, suggest(f"setup{' --strict' * record.strict}"))
+        return fixable(
+            "GOPROXY", text, suggest("setup --strict" if record.strict and not record.strict_for_teams else "init")
+        )
     return _check_set_up_node(config, record, node, on_demand=on_demand)
 
 
@@ -299,7 +301,7 @@ def _check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | 
     if node is None and not on_demand:
         start = start_hint(config.data)
         if settings_for(config.data) is None:
-            start += f", or at every login with `{suggest('service install')}`"
+            start += f", or at every login with `{suggest('init')}`"
         return failed("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
     if node is not None and urlsplit(node.api).port != urlsplit(record.node).port:
         text = f"`go` uses {record.node}, but the node is listening on {node.api}"
@@ -307,7 +309,7 @@ def _check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | 
         return (
             failed("GOPROXY", text, restart_hint(config.data))
             if is_set_up
-            else fixable("GOPROXY", text, suggest("setup"))
+            else fixable("GOPROXY", text, suggest("init"))
         )
     return passed("GOPROXY", "`go` uses the node first")
 

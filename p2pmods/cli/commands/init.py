@@ -21,8 +21,8 @@ from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
-from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.cli.client.version_check import other_running_version
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
+from p2pmods.cli.client.version_check import other_running_version, restart_hint
 from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands.projects import record_use
 from p2pmods.cli.commands.setup import setup_warnings
@@ -39,6 +39,7 @@ from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_m
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
 from p2pmods.control.team_health import membership_problems
@@ -95,10 +96,11 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         node = _check_node(config)
         swarms = node.get("swarms")["swarms"]
         is_blocked = _is_lan_blocked(node)
+    delete_off_record(data)
     record_use(Path(), data)
     if is_blocked:
         echo("p2pmods is set up, but macOS blocks the node from the local network, so it cannot reach any peer.")
-        echo(f"hint: {macos.ALLOW_HINT}, then run `{suggest('restart')}`")
+        echo(f"hint: {macos.ALLOW_HINT}, then run `{suggest('stop')}` and `{suggest('start')}`")
     else:
         echo("p2pmods is ready." if steps else "p2pmods is already set up.")
     for line in table(_result_rows(plan, node, swarms), indent="  "):
@@ -239,7 +241,10 @@ def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> P
         if request.invite is not None:
             require_valid_ticket(name, report["membership"])
     elif team.wanted.team_id:
-        raise UserError(f"the running node is too old for team {name}", hint=f"run `{suggest('restart')}`")
+        raise UserError(
+            f"the running node is too old for team {name}",
+            hint=restart_hint(data_directory_from_flags(request.flags)),
+        )
     elif (problem := _rejection(report)) is not None and team.current is None:
         raise UserError(
             f"cannot join team {name}: {problem}{HINT}ask a teammate for a new invite, which "
@@ -298,7 +303,7 @@ def _check_node(config: Config) -> RunningNode:
     """Return the node if it answers at the first address in `go env GOPROXY`. Raises UserError otherwise."""
     node, url = find_node(config.data), node_url(config)
     if node is None:
-        raise UserError(f"the node stopped unexpectedly{HINT}run `{suggest('up')}` to see why")
+        raise UserError(f"the node stopped unexpectedly{HINT}run `{suggest('logs')}` to see why")
     if urlsplit(node.api).port != config.listen.port:
         raise UserError(
             f"the node is running at {node.api}, but its settings say {url}"

@@ -69,7 +69,7 @@ def _print_result(report: PublishReport) -> None:
         echo("You can use it on this machine:")
     echo(f"  {suggest(f'run -- go get {name}')}")
     if not report["public"] and report["swarms"]:
-        echo(f"hint: keep the node running with `{suggest('up')}` or `{suggest('service install')}`")
+        echo(f"hint: keep the node running with `{suggest('start')}`")
     elif not report["public"]:
         warn(
             "other machines cannot download it, because no team shares this module path"

@@ -1,4 +1,4 @@
-"""`p2pmods service`, `p2pmods stop` and `p2pmods restart`: run the node as a service, and stop or restart it."""
+"""`p2pmods start`, `stop`, `restart` and `service`: run the node in the background, and stop or restart it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -21,7 +22,7 @@ from p2pmods.cli.client.settings_and_store import (
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.setup import explain_stopped_node
 from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
-from p2pmods.cli.service.activation import activate, held_address
+from p2pmods.cli.service.activation import activate, held_address, start_hint
 from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.lifecycle import (
     cancel_restart,
@@ -30,9 +31,11 @@ from p2pmods.cli.service.lifecycle import (
     installed_settings,
     is_installed,
     is_on_configured_port,
+    load_node_settings,
     permanent_executable,
     remove_service,
     restart_service,
+    start_saved_service,
     stop_node,
     wait_and_find_node,
     wait_for_node,
@@ -54,9 +57,11 @@ from p2pmods.cli.service.settings import (
 )
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
 from p2pmods.cli.terminal.output import date, duration, echo, echo_json, table, warn
+from p2pmods.config.off_record import delete_off_record, is_off
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import DEFAULT_HOST
 from p2pmods.errors import UserError
+from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.onefile import install_directory
@@ -95,6 +100,7 @@ def install(flags: Mapping[str, object]) -> None:
         node = wait_for_node(settings)
     except UserError as error:
         raise UserError(f"the service was installed, but it {error}") from error
+    delete_off_record(data)
     rows = [
         ("Service", location),
         ("Node", f"running at {node.api}"),
@@ -104,7 +110,7 @@ def install(flags: Mapping[str, object]) -> None:
     ]
     hints = manager.advice()
     if read_setup_record(data) is None:
-        hints.append(f"run `{suggest('setup')}` to make the `go` command use the node")
+        hints.append(f"run `{suggest('init')}` to make the `go` command use the node")
     echo("Installed the service. It starts the node at login and restarts it after a crash.")
     for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
         echo(line)
@@ -138,16 +144,18 @@ def remove() -> None:
         if settings.all_flags.get("swarm", "public") != "public":
             warn(
                 "the `swarm` setting was saved only for the service, so the next node may join the public swarm\n"
-                "hint: put the setting in config.toml"
+                f"hint: save it with `{suggest('config set swarm INVITE')}`"
             )
         if (record := read_setup_record(settings.data)) is not None:
             point_hints_at(settings.data)
             echo(f"GOPROXY still lists {'only the node, so downloads will fail' if record.strict else 'the node'}.")
-            echo(f"hint: restore your previous GOPROXY with `{suggest('setup --undo')}`")
+            echo(f"hint: restore your previous GOPROXY with `{suggest('off')}`")
 
 
-def start() -> None:
+def start_quietly() -> None:
     """Start the service's node unless it is running. This prints nothing, so that it suits a shell's startup file."""
+    if (saved := saved_settings()) is not None and is_off(saved.data):
+        return
     settings = installed_settings()
     if settings is None:
         raise UserError(f"the service is not installed\nhint: install it with `{suggest('init')}`")
@@ -157,11 +165,76 @@ def start() -> None:
         start_record().clear()
         manager_of(settings).restart()
         wait_for_node(settings)
-    elif is_leased(settings.data) and not is_on_configured_port(node, load_service_settings(settings)):
+    else:
+        _check_lasting(node, settings.data)
+
+
+def start(data: Path | None) -> None:
+    """Start the node in the background unless it is running."""
+    directory = data_directory(data)
+    _check_not_off(directory)
+    node, is_new = ensure_running(directory)
+    echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
+    if is_new and read_setup_record(directory) is None:
+        echo(f"hint: run `{suggest('init')}` to make `go` use it and to start it at login")
+    elif (port := _goproxy_port(directory)) is not None and port != urlsplit(node.api).port:
+        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
+
+
+def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode, bool]:
+    """Return the node of `data`, and whether it had to be started. Raises UserError.
+
+    Without a service, the node runs as a detached process. `reinstalls` brings back a service that `off` removed.
+    """
+    node, settings = wait_and_find_node(data), settings_for(data)
+    is_removed = settings is not None and not manager_of(settings).installed()
+    if node is not None:
+        _check_lasting(node, data)
+        if not (reinstalls and is_removed):
+            return node, False
+    if settings is not None and not is_removed:
+        return restart_service(settings), True
+    if settings is None and (other := saved_settings()) is not None:
+        raise UserError(
+            f"cannot start a second node in the background: the service uses {other.data}",
+            hint=f"run this node in the foreground with `{suggest('up')}`",
+        )
+    if settings is None:
+        settings = settings_to_save({}, os.environ, data)
+        settings = with_extra_variables(settings, load_service_settings(settings))
+    config = load_service_settings(settings)
+    if not (reinstalls and is_removed and manager_of(settings).is_available()):
+        settings = replace(settings, is_background=True, socket=None)
+    for problem in config.notices:
+        warn(problem)
+    return start_saved_service(settings), True
+
+
+def _check_lasting(node: RunningNode, data: Path) -> None:
+    """Raise UserError if `node` is a temporary one, which stops with the command that started it."""
+    if is_leased(data) and not is_on_configured_port(node, load_node_settings(data)):
         raise UserError(
             "cannot start the service: another p2pmods command, such as `run` or `get`, is running its own node\n"
             "hint: wait for that command to finish, then try again"
         )
+
+
+def _check_not_off(data: Path) -> None:
+    if is_off(data):
+        raise UserError("p2pmods is off", hint=start_hint(data))
+
+
+def stop_for_good(data: Path) -> None:
+    """Stop a node that the service does not run. Raises UserError if something else would start it again."""
+    node = find_node(data)
+    if node is None and is_locked(data):
+        raise UserError("the node is not responding", hint="terminate its process")
+    if node is None:
+        return
+    unit = find_systemd_unit(node.pid)
+    if unit is not None and unit.restarts:
+        raise UserError(f"systemd would restart the node\nhint: run `{unit.control} disable --now {unit.name}`")
+    stop_node(node, data)
 
 
 def status(*, as_json: bool) -> int:
@@ -194,9 +267,10 @@ def status(*, as_json: bool) -> int:
         for line in table(rows, indent="  "):
             echo(line)
         if location is None:
-            echo(f"hint: install the service with `{suggest('service install')}`")
+            init = suggest("init")
+            echo(f"hint: {start_hint(data) if is_off(data) else f'install the service with `{init}`'}")
         elif node is None:
-            echo(f"hint: start it with `{suggest('restart')}`, or read its log with `{suggest('logs')}`")
+            echo(f"hint: {start_hint(data)}, or read its log with `{suggest('logs')}`")
     return 0 if location is not None and node is not None else 1
 
 
@@ -239,18 +313,19 @@ def _explain_next_start(data: Path) -> None:
     """Print what starts the service's stopped node, and what happens to `go` until then."""
     if (held := held_address(data)) is not None and _goproxy_port(data) in (None, held.port):
         echo("The service will start it again at the next request from `go`, or at your next login.")
-        echo(f"hint: stop uploads with `{suggest('pause')}`, or turn p2pmods off with `p2pmods service remove`")
+        echo(f"hint: stop uploads with `{suggest('pause')}`, or turn p2pmods off with `{suggest('off')}`")
         return
-    if (settings := settings_for(data)) is not None and not settings.is_background:
+    if (settings := settings_for(data)) is not None and not settings.is_background and not is_off(data):
         echo("The service will start it again at your next login.")
     if not explain_stopped_node(data):
-        echo(f"hint: start it again with `{suggest('restart')}`")
+        echo(f"hint: {start_hint(data)}")
 
 
 def restart(data: Path | None) -> None:
     """Restart the node through whatever runs it, or start the service's node if it is stopped."""
     version_check_pending.set(False)  # Its advice would be to run this command.
     directory = data_directory(data)
+    _check_not_off(directory)
     old, is_used = wait_and_find_node(directory), is_leased(directory)
     if (settings := settings_for(directory)) is not None and manager_of(settings).installed():
         node = restart_service(settings)
@@ -258,10 +333,10 @@ def restart(data: Path | None) -> None:
     elif old is None:
         raise UserError(
             "cannot restart the node: it is not running, and the service is not installed\n"
-            f"hint: install the service with `{suggest('init')}`, or run a node with `{suggest('up')}`"
+            f"hint: {start_hint(directory)}"
         )
     else:
-        node = _restart_other_unit(old, directory)
+        node = restart_other_unit(old, directory)
     echo(f"{'Started' if old is None else 'Restarted'} the node. It is running at {node.api}.")
     if old is not None and is_used:
         echo(_WAS_IN_USE)
@@ -286,8 +361,7 @@ def _follow_with_goproxy(data: Path, node: RunningNode) -> None:
     if new.hostname == DEFAULT_HOST:
         move_goproxy(data, old_port, new.port)
     if (record := read_setup_record(data)) is not None and urlsplit(record.node).port != new.port:
-        setup = suggest("setup --strict" if record.strict else "setup")
-        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{setup}`")
+        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
 
 
 def _goproxy_port(data: Path) -> int | None:
@@ -298,7 +372,7 @@ def _goproxy_port(data: Path) -> int | None:
     return None
 
 
-def _restart_other_unit(node: RunningNode, data: Path) -> RunningNode:
+def restart_other_unit(node: RunningNode, data: Path) -> RunningNode:
     """Restart a node that the user's own systemd unit runs. Raises UserError for any other node."""
     unit = find_systemd_unit(node.pid)
     if unit is None:

@@ -41,6 +41,7 @@ from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.terminal.output import echo, echo_json, print_messages, table
+from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
 from p2pmods.errors import UserError
@@ -66,6 +67,7 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     assert change.record is not None
     with Rollback() as rollback:
         apply(change, rollback, os.environ)
+    delete_off_record(config.data)
     follow_strict_mode(config.data)
     new = redacted_value(change.record.written, config)
     if any(edit.stage is Stage.PROXY for edit in change.edits):
@@ -93,7 +95,7 @@ def setup_warnings(config: Config, change: Change) -> Iterator[str]:
         if change.record is not None and change.record.strict and is_node_too_old(change.state):
             bypass = (
                 "the running node is too old to serve private modules to the `go` command\n"
-                f"hint: restart the node, then run `{suggest('setup --strict')}`"
+                f"hint: restart the node, then run `{suggest('init')}`"
             )
         yield f"warning: {bypass}"
     if (problem := fallback_problem(config, change.record)) is not None:
@@ -105,7 +107,7 @@ def explain_stopped_node(data: Path) -> bool:
     with contextlib.suppress(UserError):
         if is_strict(data, os.environ):
             echo("Until the node runs again, `go` cannot download modules, because the node is its only proxy.")
-            echo(f"hint: {start_hint(data)}, or let `go` fall back to your previous proxy with `{suggest('setup')}`")
+            echo(f"hint: {start_hint(data)}, or return to your previous proxy with `{suggest('off')}`")
             return True
         record = read_setup_record(data)
         if record and (problem := fallback_problem(load_settings({"data": str(data)}, show_notices=False), record)):
@@ -140,7 +142,7 @@ def node_lines(config: Config) -> list[str]:
         problem, advice = "", start_hint(config.data)
     else:
         problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
-        advice = f"stop that program, or set listen to a free port and run `{suggest('setup')}` again"
+        advice = f"stop that program, or choose a free port with `{suggest('config set listen 127.0.0.1:PORT')}`"
     return [f"p2pmods is not running{problem}.\nhint: {advice}"]
 
 
@@ -158,7 +160,7 @@ def sharing_lines(config: Config) -> list[str]:
         f"Peers can see the path of every module you request{private}.",
         f"Peers can download your cached modules that were verified by {config.sumdb.name}.",
         *([] if patterns else ["hint: list your private modules in GOPRIVATE to hide their paths"]),
-        "hint: set mesh = false in config.toml to turn off peer sharing",
+        f"hint: turn off peer sharing with `{suggest('config set mesh false')}`",
     ]
 
 
@@ -175,13 +177,7 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
         echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
     else:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
-    kept = config.data / FILE_NAME
-    if state.damage is not None:
-        with contextlib.suppress(OSError):
-            kept = state.damage.back_up()
-            delete_setup_record(config.data)
-    with Rollback() as rollback:
-        apply(change, rollback, os.environ)
+    kept = remove_from_go_settings(change)
     if not everything:  # `uninstall` removes the service next.
         follow_strict_mode(config.data)
     _print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
@@ -198,6 +194,19 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
             f"Go's settings were restored, but the environment variable GOPROXY={variable} overrides them\n"
             "hint: unset it"
         )
+
+
+def remove_from_go_settings(change: Change) -> Path:
+    """Apply a change that removes the node. Return where the setup record is kept if it is damaged."""
+    state = change.state
+    kept = state.data / FILE_NAME
+    if state.damage is not None:
+        with contextlib.suppress(OSError):
+            kept = state.damage.back_up()
+            delete_setup_record(state.data)
+    with Rollback() as rollback:
+        apply(change, rollback, os.environ)
+    return kept
 
 
 def _exposure_warnings(data: Path) -> Iterator[str]:

@@ -172,8 +172,7 @@ def next_step(report: StatusReport, data: Path) -> str:
         return start_hint(data)
     if go["uses_node"] or go["set_up"] or is_server(report):
         return ""
-    shares_private = any(team.get("patterns") for team in report["swarms"])
-    return f"run `{suggest('setup' + ' --strict' * shares_private)}` to make `go` use it"
+    return f"run `{suggest('on' if go.get('off') else 'init')}` to make `go` use it"
 
 
 def format_status(report: StatusReport, data: Path, advice: str = "") -> list[str]:

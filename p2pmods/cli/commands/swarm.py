@@ -113,7 +113,7 @@ def _require_team(directory: Path, name: str) -> tuple[PrivateSwarm, str | None]
         raise UserError(
             f"this node is not in a team named {printable(name)}\n"
             f"hint: list your teams with `{suggest('swarm list')}`, "
-            f"or create one with `{suggest('swarm create NAME')}`"
+            f"or create one with `{suggest('team create NAME')}`"
         )
     return swarm, problem
 
@@ -255,7 +255,7 @@ def _leave_public(directory: Path) -> None:
         echo("Left the public swarm. This node now shares modules only with its teammates.")
     else:
         echo("Left the public swarm. This node is in no team, so it now has no peers.")
-        echo(f"hint: create a team with `{suggest('swarm create NAME')}`, or run `{suggest('swarm join public')}`")
+        echo(f"hint: create a team with `{suggest('team create NAME')}`, or run `{suggest('swarm join public')}`")
 
 
 def _is_member(directory: Path, name: str) -> bool:
@@ -359,7 +359,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
         return
     if not found:
         echo("This node is not in any swarm.")
-        echo(f"hint: create a team with `{suggest('swarm create NAME')}`")
+        echo(f"hint: create a team with `{suggest('team create NAME')}`")
         return
     for line in _listing(found, read_names(directory)):
         echo(line)
@@ -426,10 +426,10 @@ def leave(name: str, data: Path | None) -> None:
         # Any of these patterns may belong to another team, so no later change of teams may remove them.
         (directory / ADDED_FILE).unlink(missing_ok=True)
         echo(f"Left team {printable(name)} and any other team in that file. Their paths stay in GOPRIVATE.")
-        echo(f"hint: join the other teams again with `{suggest('swarm join INVITE')}`")
+        echo(f"hint: join the other teams again with `{suggest('join INVITE')}`")
         return
     echo(f"Left team {name} and deleted its secret.")
     _update_go_settings(directory)
     if _is_member(directory, name):
         echo("warning: the node is still in the team")
-        echo(f"hint: remove the team from the `swarm` setting if it is there, then run `{suggest('restart')}`")
+        echo(f"hint: if the `swarm` setting has the team, run `{suggest('config unset swarm')}`")

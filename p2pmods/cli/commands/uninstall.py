@@ -11,13 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands import setup as setup_command
+from p2pmods.cli.commands.service import stop_for_good
 from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.settings import saved_settings
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
 from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
@@ -113,7 +112,7 @@ def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
         if is_locked(directory):
             text = f"running on {_printable_path(directory)}"
-            yield _Part("Node", text, partial(_stop, directory), "terminate its process", "stop the node")
+            yield _Part("Node", text, partial(stop_for_good, directory), "terminate its process", "stop the node")
 
 
 def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
@@ -169,18 +168,6 @@ def _try_remove(part: _Part) -> bool:
         echo_err(f"hint: {advice or part.manual_fix}")
         return False
     return True
-
-
-def _stop(directory: Path) -> None:
-    node = find_node(directory)
-    if node is None and is_locked(directory):
-        raise UserError("it is not responding")
-    if node is None:  # It was the service's node, which has already been stopped.
-        return
-    unit = find_systemd_unit(node.pid)
-    if unit is not None and unit.restarts:
-        raise UserError(f"systemd would restart it\nhint: run `{unit.control} disable --now {unit.name}`")
-    lifecycle.stop_node(node, directory)
 
 
 def _delete_config(file: Path) -> None:

@@ -106,7 +106,7 @@ def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socke
         if not address.is_loopback and not may_serve_remote(config):
             raise UserError(
                 f"cannot serve {address}, on which the service manager listens: not a loopback address\n"
-                f"hint: run `{suggest('restart')}` to apply the listen setting, or set allow_remote with a token"
+                f"hint: run `{suggest('init')}` to apply the listen setting, or set allow_remote with a token"
             )
     others = [str(address) for address in addresses if address.port != config.listen.port]
     return replace(config, allowed_hosts=(*config.allowed_hosts, *others))
@@ -318,7 +318,7 @@ def _next_steps(config: Config, *, has_mesh: bool) -> list[tuple[str, str]]:
     is_set_up = read_setup_record(config.data) is not None
     steps = [
         ("Try a build", "run -- go build ./..."),
-        ("Undo the Go setup", "setup --undo") if is_set_up else ("Use for all builds", "setup"),
+        ("Turn p2pmods off", "off") if is_set_up else ("Use for all builds", "init"),
         ("Open the dashboard", "open"),
     ]
     if has_mesh:
@@ -338,7 +338,7 @@ def _cannot_listen(config: Config, error: CannotListen) -> str:
     if (held := held_address(config.data)) is not None and held.port == config.listen.port:
         return (
             f"cannot listen on {error.address}: the port belongs to the p2pmods service\n"
-            f"hint: start the service's node with `{suggest('restart')}`, or run `p2pmods service remove` first"
+            f"hint: start the service's node with `{suggest('start')}`, or run `{suggest('off')}` first"
         )
     holder = describe_listener(config.listen.host, config.listen.port)
     return (

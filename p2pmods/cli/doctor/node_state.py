@@ -46,7 +46,7 @@ def describe_node(report: StatusReport) -> Iterator[Finding]:
         yield passed("network", "no connection problems detected")
     else:
         yield skipped("network", "not checked (mDNS has discovered no peer)")
-    yield passed("mDNS", "on") if mesh["mdns"] else skipped("mDNS", "off (peers must be configured with --peer)")
+    yield passed("mDNS", "on") if mesh["mdns"] else skipped("mDNS", "off (peers must be listed in `peers`)")
     yield passed("VPN", "detected, not used for peers" if health["vpn"] else "none detected")
     yield (skipped if mesh["reluctance"] else passed)("metered", uploads_text(mesh))
     yield _versions(online)

@@ -26,7 +26,7 @@ def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
     except UserError as error:
         yield failed("team", problem_of(error), "join your teams again")
         return
-    if not patterns:
+    if not patterns or go.get("off"):
         return
     if warning is None and go["uses_node"]:
         yield passed("private", f"`go` requests {patterns} from the node")
@@ -36,4 +36,4 @@ def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
         yield skipped("private", "; ".join(filter(None, Problem.parse(warning))))
     else:
         text = warning or f"`go` does not get {patterns} from teammates, because it does not use the node"
-        yield failed("private", text, f"run `{suggest('setup --strict')}`")
+        yield failed("private", text, f"run `{suggest('init')}`")

@@ -66,6 +66,11 @@ class GoState:
         return self.record if self.record and self.file.get("GOPROXY") == self.record.written else None
 
     @property
+    def added_patterns(self) -> Patterns:
+        """The patterns that were added to any of the private lists."""
+        return Patterns(",".join(dict.fromkeys(item for items in self.added.values() for item in items)))
+
+    @property
     def is_strict(self) -> bool:
         return self.setup is not None and self.setup.strict
 

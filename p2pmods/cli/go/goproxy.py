@@ -10,7 +10,6 @@ import re
 import secrets
 from dataclasses import replace
 from enum import Enum, auto
-from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
@@ -23,7 +22,7 @@ from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import MalformedData, UsageError, UserError
 from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import command_line
+from p2pmods.suggested_commands import command_line, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -66,7 +65,7 @@ def plan_setup(config: Config, state: GoState, teams: SharedPaths, mode: Mode) -
     else:
         before = _without_node(state.file.get("GOPROXY"), addresses)
         upstream = _without_node(state.goproxy, addresses) or ""
-    earlier = old.team_patterns if old else ",".join(dict.fromkeys(chain(*state.added.values())))
+    earlier = old.team_patterns if old else str(state.added_patterns)
     record = SetupRecord(url, url, before, upstream, None, earlier, mode is Mode.STRICT_FOR_TEAMS)
     if mode is Mode.FALLBACK:
         record = _with_fallback(record, config)
@@ -125,7 +124,7 @@ def node_url(config: Config) -> str:
     if config.listen.port == 0:
         raise UsageError(
             "cannot set GOPROXY: listen has port 0, which changes at every start\n"
-            "hint: set listen to a fixed port in config.toml"
+            f"hint: choose a fixed port with `{suggest('config set listen 127.0.0.1:PORT')}`"
         )
     listen = config.listen
     host = "127.0.0.1" if listen.host in ("0.0.0.0", "::") else str(listen).rpartition(":")[0]  # noqa: S104

@@ -43,7 +43,7 @@ _SINGLE_SOURCE_NAMES: Final = {"peer": "peer", "bucket": "bucket", "published": 
 
 def start_hint() -> str:
     """Return the advice for a node that is not running."""
-    return f"start it with `{suggest('up')}`"
+    return f"start it with `{suggest('start')}`"
 
 
 def source_name(kind: str) -> str:
@@ -171,10 +171,11 @@ def mesh_advice(report: StatusReport | PeersReport) -> list[str]:
     elif any(map(unreachable_lines, swarms)):
         advice.append(UNREACHABLE_PEER_HINT)
     elif not online_peers(all_peers(report)):
+        command = suggest("config set peers HOST")
         advice.append(
-            "start p2pmods on another machine on this LAN, or connect to one elsewhere with `--peer HOST`"
+            f"start p2pmods on another machine on this LAN, or connect to one elsewhere with `{command}`"
             if has_mdns
-            else "restart the node with `--peer HOST` to connect to a peer, since mDNS discovery is off"
+            else f"run `{command}` to connect to a peer, since mDNS discovery is off"
         )
     return advice
 

@@ -14,7 +14,8 @@ from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.service.log_file import start_failure
 from p2pmods.cli.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, POLL_INTERVAL
-from p2pmods.cli.service.settings import find_restarter, settings_for, start_record
+from p2pmods.cli.service.settings import find_restarter, saved_settings, settings_for, start_record
+from p2pmods.config.off_record import is_off
 from p2pmods.config.values import Address
 from p2pmods.suggested_commands import suggest
 
@@ -79,4 +80,7 @@ def _wait_for_restart(data: Path) -> RunningNode | None:
 
 def start_hint(data: Path) -> str:
     """Return the advice on starting the stopped node of `data`, without the `hint:` prefix."""
-    return f"start it with `{suggest('up' if settings_for(data) is None else 'restart')}`"
+    if is_off(data):
+        return f"turn it on with `{suggest('on')}`"
+    is_other_node = saved_settings() is not None and settings_for(data) is None  # A user has one background node.
+    return f"start it with `{suggest('up' if is_other_node else 'start')}`"

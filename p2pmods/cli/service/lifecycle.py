@@ -20,7 +20,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.listen_port import ensure_free_port
-from p2pmods.cli.rollback import uninterrupted
+from p2pmods.cli.rollback import Rollback, uninterrupted
 from p2pmods.cli.service.activation import activate, can_be_held, held_address
 from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.log_file import start_failure
@@ -37,6 +37,8 @@ from p2pmods.cli.service.settings import (
     write_settings,
 )
 from p2pmods.cli.terminal.output import echo_err, warn
+from p2pmods.config.off_record import is_off
+from p2pmods.config.settings import PREFIX
 from p2pmods.config.setup_record import strict_token
 from p2pmods.errors import UserError, problem_of
 from p2pmods.store.datadir.lifecycle import is_locked
@@ -167,7 +169,7 @@ def start_service(plan: ServicePlan) -> StartedService:
     ensure_free_port(settings.all_flags)  # The node would do this too, but its message would only reach the log.
     settings = with_socket(settings, load_service_settings(settings), strict=plan.strict)
     before = installed_settings()
-    undo = partial(_restore, before, was_running=before is not None and find_node(before.data) is not None)
+    undo = partial(restore_service, before, was_running=before is not None and find_node(before.data) is not None)
     try:
         install_service(settings)
         node = wait_for_node(settings)
@@ -184,6 +186,18 @@ def start_service(plan: ServicePlan) -> StartedService:
     elif settings.socket is not None:
         summary += " and whenever `go` needs it"
     return StartedService(node, f"{summary}.", hints, undo)
+
+
+def start_saved_service(settings: ServiceSettings) -> RunningNode:
+    """Install a service with exactly these settings, and wait for its node. A failure removes the service again."""
+    ensure_free_port(settings.all_flags)
+    if settings.socket is not None:  # The `listen` setting may have changed.
+        settings = with_socket(settings, load_service_settings(settings), strict=True)
+    with Rollback() as rollback:
+        rollback.keep_file(settings_file())
+        rollback.add("stop the node", lambda: disable_service(settings.data))
+        install_service(settings)
+        return wait_for_node(settings)
 
 
 def with_socket(settings: ServiceSettings, config: Config, *, strict: bool | None = None) -> ServiceSettings:
@@ -209,13 +223,27 @@ def follow_strict_mode(data: Path) -> None:
             install_service(wanted)
             wait_for_node(wanted)
     except (UserError, OSError) as error:
-        warn(f"cannot update the service: {problem_of(error).text}\nhint: run `{suggest('restart')}`")
+        warn(f"cannot update the service: {problem_of(error).text}\nhint: run `{suggest('init')}`")
 
 
 def installed_settings() -> ServiceSettings | None:
     """Return the service's settings if it is installed and they are readable."""
     settings = saved_settings()
     return settings if manager_of(settings).installed() else None
+
+
+def installed_settings_for(data: Path) -> ServiceSettings | None:
+    """Return the service's settings if it is installed for `data`, and has not been turned off."""
+    return installed_settings() if settings_for(data) is not None and not is_off(data) else None
+
+
+def load_node_settings(data: Path, *, without: str = "") -> Config:
+    """Return the settings that `p2pmods start` would give the node of `data`. Raises UserError.
+
+    This shell's variable for the setting `without` is ignored.
+    """
+    environ = {name: text for name, text in os.environ.items() if name != PREFIX + without.upper()}
+    return load_service_settings(settings_for(data) or settings_to_save({}, environ, data))
 
 
 def install_service(settings: ServiceSettings) -> str:
@@ -231,7 +259,7 @@ def install_service(settings: ServiceSettings) -> str:
     return manager_of(settings).install(program, settings.socket)
 
 
-def _restore(before: ServiceSettings | None, *, was_running: bool) -> None:
+def restore_service(before: ServiceSettings | None, *, was_running: bool) -> None:
     """Go back to the service with the settings `before`, or to none."""
     if before is not None and before.is_background and not was_running:
         remove_service()
@@ -315,6 +343,14 @@ def remove_service() -> ServiceSettings | None:
     manager.remove()
     remove_settings()
     return settings
+
+
+def disable_service(data: Path) -> None:
+    """Remove the service of `data` but keep its settings, which still apply to commands and to `p2pmods on`."""
+    if (settings := settings_for(data)) is not None:
+        stop_running_node(data)
+        manager_of(settings).remove()
+        start_record().clear()
 
 
 def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:

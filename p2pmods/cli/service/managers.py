@@ -154,7 +154,7 @@ class Systemd:
             raise UserError(
                 "cannot install the service: systemd is not running for your user "
                 "(common in containers, in WSL and after `su`)\n"
-                f"hint: run `{suggest('up')}` from the container's entrypoint or your shell's startup file{in_wsl}"
+                f"hint: run `{suggest('start')}` from the container's entrypoint or your shell's startup file{in_wsl}"
             )
 
     def installed(self) -> str | None:
@@ -495,7 +495,7 @@ class Background:
 
     def advice(self) -> list[str]:
         in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
-        advice = "add `p2pmods service start` to ~/.profile or the container's entrypoint to survive a reboot"
+        advice = "add `p2pmods start` to ~/.profile or the container's entrypoint to survive a reboot"
         return [advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)]
 
 

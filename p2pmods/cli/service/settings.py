@@ -140,7 +140,7 @@ def remove_settings() -> None:
 
 def read_settings(path: Path) -> ServiceSettings | None:
     """Return the settings in `path`, or None if it does not exist. Raises BrokenFile."""
-    return read_json(path, MAX_FILE_SIZE, _from_json, hint=f"run `{suggest('service install')}` again")
+    return read_json(path, MAX_FILE_SIZE, _from_json, hint=f"run `{suggest('init')}` again")
 
 
 def _from_json(fields: Any) -> ServiceSettings:
@@ -179,7 +179,7 @@ def enter_service(path: Path) -> dict[str, Any]:
     """
     settings = read_settings(path)
     if settings is None:
-        raise UserError(f"{path} does not exist\nhint: run `{suggest('service install')}` again")
+        raise UserError(f"{path} does not exist\nhint: run `{suggest('init')}` again")
     environ = with_saved(os.environ, settings.environ)
     for name in os.environ.keys() - environ.keys():
         del os.environ[name]

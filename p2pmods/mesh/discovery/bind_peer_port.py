@@ -12,6 +12,7 @@ from p2pmods.config.saved_port import read_port
 from p2pmods.config.values import PEER_PORT, Address
 from p2pmods.errors import UserError
 from p2pmods.store.datadir import fs
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -97,7 +98,7 @@ def _open(host: str, port: int) -> Sockets:
             address = f"{bind_host}:{port}" if port else bind_host
             raise CannotListenForPeers(
                 f"cannot listen for peers on {address}: {error.strerror or error}"
-                "\nhint: choose another address with `--peer-listen`"
+                f"\nhint: choose another address with `{suggest('config set peer_listen HOST:PORT')}`"
             ) from error
         tcp.append(stream)
         udp.append(datagram)

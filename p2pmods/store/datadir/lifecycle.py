@@ -126,9 +126,9 @@ _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows do
 # Names that p2pmods creates in the data directory. docs/reference/files.md describes each.
 _KNOWN_NAMES: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|rosters|swarms|tmp|lock"
-    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
+    r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16})?|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
     r"|service\.(log|starts)|replicate\.hinted"
-    r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
+    r"|\.?(build-cache|go-private|names|node|off|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
     r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
     r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"
@@ -142,7 +142,7 @@ _CLUTTER: Final = re.compile(
 # directory.
 _DISTINCTIVE_NAMES: Final = re.compile(
     r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port"
-    r"|(build-cache|go-private|setup|swarms|tokens)\.json"
+    r"|(build-cache|go-private|off|setup|swarms|tokens)\.json"
 )
 
 

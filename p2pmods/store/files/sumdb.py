@@ -9,8 +9,8 @@ partial tile is removed once its full tile is on disk, because the `go` command 
 
 - `heads.json` lists the newest MAX_HEADS heads, and is the commit point of every update.
 - `growth.json` records the size of the newest head on each day.
-- `frozen.json` exists once the database has been caught signing two different logs. No code removes it: the user
-  deletes it after reading the evidence, while no node is running.
+- `frozen.json` exists once the database has been caught signing two different logs. Only `p2pmods alarms unfreeze`
+  removes it, while no node is running.
 
 Every file is written under a temporary name and renamed, and tiles are written before the lookups and heads that need
 them. A crash between two writes therefore leaves either the old state or the new one. While the disk is full or low
@@ -301,6 +301,18 @@ class SumdbFiles(SumdbDirectory):
         with contextlib.suppress(StoreError):
             self._save({self._private / FROZEN_FILE: json.dumps(state, indent=1).encode()})
         return alarm
+
+    def unfreeze(self, *, forgets_log: bool) -> None:
+        """Accept new records again, after deleting the stored log if `forgets_log` is set. Raises OSError.
+
+        The evidence is kept. `frozen.json` goes last, so that an interrupted call can be repeated.
+        """
+        if forgets_log:
+            for name in ("heads.json", "growth.json"):
+                (self._private / name).unlink(missing_ok=True)
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(self.root)
+        (self._private / FROZEN_FILE).unlink(missing_ok=True)
 
     def flush(self) -> None:
         """Retry writes that failed."""

@@ -224,11 +224,11 @@ def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path)
     result = alarms("clear", "--all")
     assert result.status == 1
     assert "Cleared 1 alarm." in result.out
-    assert f"delete {frozen} and clear" in result.err
+    assert "p2pmods alarms unfreeze" in result.err
     [alarm] = listed()
     output = alarms("show", alarm["short"]).out
-    assert f"local tree, delete {frozen}" in output
-    assert f"conflicting tree, delete {frozen.parent} and {data / 'modules' / 'sumdb' / 'sum.example'}" in output
+    assert "p2pmods alarms unfreeze" in output
+    assert "unfreeze --trust conflicting" in output
     frozen.unlink()
     assert alarms("clear", alarm["short"]).status == 0
     assert listed() == []

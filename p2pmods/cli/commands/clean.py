@@ -1,0 +1,48 @@
+"""`p2pmods clean`: free disk space, through the running node or directly on disk."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import NoStore, data_directory
+from p2pmods.cli.terminal.output import echo, echo_json, labeled, plural, size, table
+from p2pmods.control.cleaning import empty_report
+from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.reports.common import TrafficReport
+    from p2pmods.reports.modules import CleanReport
+
+TIMEOUT: Final = 3600.0  # Seconds. A seed may have hundreds of thousands of zips.
+
+
+def clean(data: Path | None, *, as_json: bool) -> None:
+    """Evict the modules that nobody needs, and print what was freed and what was kept."""
+    try:
+        with connect_to_node(data_directory(data)) as node:
+            report: CleanReport = node.post("clean", {}, timeout=TIMEOUT)
+    except NoStore:
+        report = empty_report()
+    if as_json:
+        echo_json(report)
+        return
+    echo(f"Freed {_amount(report['freed'])}." if report["freed"]["files"] else "There is nothing to free.")
+    reason = "while the upstream is unavailable" if report["offline"] else "that may not be available again"
+    kept = (
+        (report["projects"], "for your projects"),
+        (report["team"], "for your teammates' projects"),
+        (report["irreplaceable"], reason),
+    )
+    for line in table(
+        labeled("Kept", [f"{_amount(total)} {why}" for total, why in kept if total["files"]]), indent="  "
+    ):
+        echo(line)
+    if report["projects"]["files"] and not report["freed"]["files"]:
+        echo(f"hint: to free a project's modules too, first run `{suggest('projects remove DIR')}`")
+
+
+def _amount(total: TrafficReport) -> str:
+    return f"{size(total['bytes'])} ({plural(total['files'], 'module')})"
