@@ -38,6 +38,7 @@ PROSE = (
     "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
     "was blocked with `p2pmods rm`",
+    *("p2pmods on a", "p2pmods on th", "urn p2pmods off"),  # not commands
     "p2pmods swarm v1",
     "p2pmods service",  # Each user has only one service.
 )

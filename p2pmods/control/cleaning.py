@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.modules import CleanReport
     from p2pmods.store.types import StoredZip
 
-_REASON: Final = "`p2pmods clean` was run"
+_REASON: Final = "the cache was cleaned"
 
 
 def clean(commands: StoreCommands, teams: Iterable[PrivateSwarm]) -> CleanReport:

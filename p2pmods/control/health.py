@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from p2pmods.reports.mesh import SwarmReport
     from p2pmods.reports.status import AttentionItem, SettingsReport, StatusReport
 
-DISK_HINT: Final = "free up disk space with `p2pmods clean`, or set P2PMODS_DATA to a directory on another disk"
 UNREACHABLE_PEER_HINT: Final = (
     "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
 )
@@ -161,9 +160,13 @@ def _rules(report: StatusReport) -> Iterator[Finding]:
         yield failed("rules", rules["problem"], "correct config.toml")
 
 
+def disk_hint() -> str:
+    return f"free up disk space with `{suggest('clean')}`, or set P2PMODS_DATA to a directory on another disk"
+
+
 def _disk(report: StatusReport) -> Iterator[Finding]:
     if trouble := report["trouble"]:
-        yield failed("disk", trouble, DISK_HINT)
+        yield failed("disk", trouble, disk_hint())
 
 
 def _https(report: StatusReport) -> Iterator[Finding]:

@@ -301,7 +301,7 @@ class Rotation:
         if team is None:
             raise UserError(
                 f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
-                f"\nhint: list your teams with `{suggest('swarm list')}`"
+                f"\nhint: list your teams with `{suggest('status')}`"
             )
         mesh = self._teams.find_mesh(team.setting)
         if mesh is None:

@@ -192,7 +192,7 @@ async def test_gonoproxy_is_set_only_while_the_node_is_the_only_proxy(office: Of
 async def test_stop_says_if_downloads_will_fail(office: Office, flags: list[str]) -> None:
     await set_up(office, *flags)
     out = (await office.run("stop")).out
-    assert ("cannot download" in out, "p2pmods up`" in out, "p2pmods setup`" in out) == (bool(flags),) * 3
+    assert ("cannot download" in out, "p2pmods start`" in out, "p2pmods off`" in out) == (bool(flags),) * 3
 
 
 @pytest.mark.go

@@ -233,7 +233,7 @@ def test_corrupt_swarms_file_is_reported_and_left_unchanged(tmp_path: Path, text
 
 
 def test_joining_a_different_team_with_the_same_name_is_rejected() -> None:
-    with pytest.raises(UserError, match=r"different team.*\nhint: .*swarm leave office"):
+    with pytest.raises(UserError, match=r"different team.*\nhint: .*team leave --team office"):
         Memberships().with_team(OFFICE).with_team(PrivateSwarm("office", bytes(32)))
     with pytest.raises(UserError, match="office: the `swarm` setting has a different team"):
         Memberships(SwarmSetting("office", bytes(32))).with_team(OFFICE)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 LIST = "/example.org/acme/widget/@v/list"
 LATEST = "/example.org/acme/widget/@latest"
 
-ADVICE = "to get it from a peer's cache, run `p2pmods swarm create NAME` and have the peer join the team"
+ADVICE = "to get it from a peer's cache, run `p2pmods team create NAME` and have the peer join the team"
 
 
 async def test_first_request_is_served_from_the_upstream_and_the_second_from_the_store(world: World) -> None:

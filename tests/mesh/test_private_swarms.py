@@ -223,7 +223,7 @@ async def suggests_a_team(client: Client, sums: str | None) -> bool:
     """Return whether the error of a build that lacks WIDGET ends with a hint to create a team."""
     response = await (await command(client, sums))(WIDGET, "zip")
     assert response.status_code == 503
-    return "`p2pmods swarm create NAME`" in response.text.splitlines()[-1]
+    return "`p2pmods team create NAME`" in response.text.splitlines()[-1]
 
 
 async def test_team_hint_is_shown_only_to_a_node_without_teammates(world: World, cluster: Cluster) -> None:

@@ -94,7 +94,7 @@ def _check_key(key: str, file: ConfigFile, *, is_removal: bool) -> None:
     if key == "data":
         raise UsageError(
             "cannot change the data directory with this command",
-            hint=f"run `{suggest('off')}`, move the directory, set P2PMODS_DATA to it, and run `p2pmods init`",
+            hint=f"run `{suggest('off')}`, move the directory, set P2PMODS_DATA to it, and set up again",
         )
     if key not in BY_KEY and not (is_removal and key in file.values):
         raise UsageError(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from typing import TYPE_CHECKING
 
 from p2pmods.alarms.kinds import alarm_subject
@@ -24,6 +25,8 @@ from p2pmods.suggested_commands import suggest
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.config import Config
+
 
 def unfreeze(data: Path | None, *, trusts_local: bool, skip_confirmation: bool) -> None:
     """Unfreeze the database and clear its alarm. The service's node is stopped meanwhile. Raises UserError."""
@@ -40,24 +43,36 @@ def unfreeze(data: Path | None, *, trusts_local: bool, skip_confirmation: bool) 
         )
     config = load_node_settings(directory)  # An invalid setting must not stop a working node.
     names = [alarm_subject(alarm["id"]) for alarm in alarms]
+    databases = [SumdbFiles(directory, name) for name in names]  # This checks that the names are safe in a path.
+    remembered = [] if trusts_local else _go_state(config, names)
     for name, alarm in zip(names, alarms, strict=True):
         echo(f"{printable(name)} signed two conflicting trees:")
         for line in table(tree_rows(alarm["facts"] or {}), indent="  "):
             echo(line)
-    choice = "keeps the local tree" if trusts_local else "deletes the local tree, trusts the one that it sees next,"
+    choice = "keeps the local tree" if trusts_local else "deletes the local tree"
     echo(f"This {choice} and accepts new records again. Continue only if you know which tree other users see.")
+    for path in remembered:
+        echo(f"It also deletes {path}, where `go` remembers the local tree.")
     require_yes(skip=skip_confirmation)
     if node is not None:
         stop_node(node, directory)
     try:
         with opened_store(directory) as store:  # Its lock keeps a node from starting meanwhile.
-            for name in names:
-                SumdbFiles(directory, name).unfreeze(forgets_log=not trusts_local)
+            for path in remembered:
+                shutil.rmtree(path)
+            for database in databases:
+                database.unfreeze(forgets_log=not trusts_local)
             clear_alarms(store, [alarm["id"] for alarm in alarms])
         echo(f"Unfroze {printable(', '.join(names))}. The evidence remains in {directory / 'evidence'}.")
     finally:
         if node is not None and service is not None:
             echo(f"Restarted the node. It is running at {restart_service(service).api}.")
-    for name in () if trusts_local or config.gopath is None else names:
-        if (remembered := config.gopath / "pkg" / "sumdb" / name).exists():
-            echo(f"hint: `go` may remember the old tree too; delete {remembered} and run `go clean -modcache`")
+
+
+def _go_state(config: Config, names: list[str]) -> list[Path]:
+    """Return the directories in which `go` remembers the databases. The node reads them, and would freeze again."""
+    roots = [
+        config.gopath and config.gopath / "pkg",
+        config.module_cache and config.module_cache / "cache" / "download",
+    ]
+    return [path for root in filter(None, roots) for name in names if (path := root / "sumdb" / name).is_dir()]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.doctor.finding import passed
 from p2pmods.cli.terminal.output import size
-from p2pmods.control.health import DISK_HINT, Finding, failed
+from p2pmods.control.health import Finding, disk_hint, failed
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import network_file_system_type, sync
 
@@ -28,7 +28,7 @@ def check_disk(data: Path) -> Finding:
         return failed("disk", text, _move_hint())
     free = shutil.disk_usage(existing).free
     if free < MIN_FREE_BYTES:
-        return failed("disk", f"only {size(free)} free in {data}", DISK_HINT)
+        return failed("disk", f"only {size(free)} free in {data}", disk_hint())
     if existing == data:
         try:
             elapsed = time_small_write(data)

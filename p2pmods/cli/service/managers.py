@@ -495,7 +495,7 @@ class Background:
 
     def advice(self) -> list[str]:
         in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
-        advice = "add `p2pmods start` to ~/.profile or the container's entrypoint to survive a reboot"
+        advice = f"add `{suggest('start')}` to ~/.profile or the container's entrypoint to survive a reboot"
         return [advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)]
 
 

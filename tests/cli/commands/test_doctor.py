@@ -201,7 +201,7 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
 
     assert not remedy(config, written, node)
     assert not remedy(config, "http://127.0.0.1:3070|https://proxy.example", node), "`status` accepts it too."
-    assert re.search("`p2pmods up`.*`p2pmods service install`", remedy(config, written, None))
+    assert re.search("`p2pmods start`.*`p2pmods init`", remedy(config, written, None))
     assert "`p2pmods stop`" in remedy(config, written, other_node)
     assert remedy(make_config(home, listen="127.0.0.1:4000"), written, other_node) == "p2pmods setup"
     assert remedy(config, "direct", node) == "p2pmods setup"
@@ -314,7 +314,7 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"health__silent": 2}, "network", "VPN"),
         ({"health__mdns": "Address already in use"}, "mDNS", "5353"),
         ({"health__vpn": "alone"}, "VPN", "--peer-listen"),
-        ({"mesh__reluctance": "the connection is metered"}, "metered", "--metered no"),
+        ({"mesh__reluctance": "the connection is metered"}, "metered", "config set metered no"),
         ({"health__outdated": ["fpqapaj7xx"]}, "versions", "upgrade"),
         ({"mesh": {"state": "off", "problem": "another database"}}, "peers", "p2pmods config"),
         ({"trouble": "No space left on device"}, "disk", "free up"),

@@ -348,11 +348,11 @@ async def test_an_invite_for_another_team_of_the_same_name_is_refused(machine: A
     assert (await ann.run("swarm", "join", INVITE)).status == 0
     before = ann.files()
     done = await ann.run("join", format_invite(PrivateSwarm("office", new_secret())), "--yes")
-    assert (done.status, "swarm leave office" in done.err, ann.files()) == (1, True, before)
+    assert (done.status, "team leave --team office" in done.err, ann.files()) == (1, True, before)
 
 
 async def test_setup_says_how_to_get_the_private_modules_of_the_team(machine: Any) -> None:
     ann = machine()
     assert (await ann.run("swarm", "join", INVITE)).status == 0
-    assert "setup --strict" in (await ann.run("setup")).out
+    assert "p2pmods init" in (await ann.run("setup")).out
     assert "only from your Git host" not in (await ann.run("setup", "--strict")).out

@@ -55,7 +55,7 @@ async def test_up_prints_its_settings_and_a_ready_line(world: World) -> None:
         assert url.startswith("http://127.0.0.1:")
         output = "\n".join(lines)
         assert "p2pmods run -- go build ./..." in output
-        assert f"`P2PMODS_DATA={world.data} p2pmods setup`" in output
+        assert f"`P2PMODS_DATA={world.data} p2pmods init`" in output
         assert world.upstream.url in output
         node = json.loads((world.data / "node.json").read_text())
         assert node["api"] == url
@@ -123,8 +123,8 @@ async def test_up_does_not_suggest_setup_once_it_is_done(world: World) -> None:
     with world.started("up") as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
     output = "\n".join(lines)
-    assert f"`P2PMODS_DATA={world.data} p2pmods setup --undo`" in output
-    assert "p2pmods setup`" not in output
+    assert f"`P2PMODS_DATA={world.data} p2pmods off`" in output
+    assert "p2pmods init`" not in output
 
 
 @pytest.mark.posix("signals")

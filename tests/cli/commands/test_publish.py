@@ -278,7 +278,7 @@ async def test_published_module_builds_offline(world: World, repository: Path, g
         await trio.to_thread.run_sync(read_until, node, "ready ")
         published = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
         assert (published.status, published.out.splitlines()[0]) == (0, f"Published {LIB}@v1.0.0."), published.err
-        assert "p2pmods swarm create NAME" in published.err
+        assert "p2pmods team create NAME" in published.err
         again = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
         assert (again.status, "with the same content" in again.out) == (0, True)
         write(repository, {"lib.go": "package lib // nothing else\n"})

@@ -122,7 +122,7 @@ async def test_install_without_systemd_leaves_nothing_and_gives_a_hint(
         done = await world.p2pmods("service", "install")
         assert (done.status, done.out) == (1, "")
         assert "systemd is not running" in done.err
-        assert "p2pmods up`" in done.err.partition("\nhint: ")[2]
+        assert "p2pmods start`" in done.err.partition("\nhint: ")[2]
         assert process.poll() is None, "the running node is not stopped"
         assert config_entries(world.home) == []
         assert "not installed" in (await world.p2pmods("service", "remove")).out

@@ -165,7 +165,7 @@ def test_setup_reports_a_stopped_node_and_another_listener_on_its_port(
 ) -> None:
     name, taken = address
     output = p2pmods_in_process("setup", "--listen", name).out
-    assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in output
+    assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods start`" in output
     taken.listen()
     output = p2pmods_in_process("setup", "--listen", name).out
     assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\.\n", output)

@@ -217,7 +217,7 @@ async def test_node_that_systemd_would_restart_is_left_running(world: World, mon
         await trio.to_thread.run_sync(read_until, process, "ready ")
         done = await world.p2pmods("uninstall", "--yes")
         assert done.status == 1
-        assert "systemd would restart it\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
+        assert "systemd would restart the node\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
         assert "cannot remove the data" in done.err
         assert process.poll() is None
         assert (world.data / "identity.key").exists()
