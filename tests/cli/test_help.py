@@ -82,7 +82,7 @@ def test_the_help_lists_the_commands_for_a_new_user_first() -> None:
 
 
 def listed_commands(text: str) -> list[str]:
-    return re.findall(r"^  ([a-z-]+)  +[A-Z]", text, re.MULTILINE)
+    return re.findall(r"^  ([a-z][a-z-]*)  +[A-Z]", text, re.MULTILINE)
 
 
 def test_the_help_is_short_and_all_lists_every_command() -> None:

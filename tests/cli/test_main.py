@@ -26,9 +26,18 @@ if TYPE_CHECKING:
 
 
 def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
-    output = p2pmods_in_process("--help").out
-    groups = re.findall(r"^([\w ]+):$", output, re.MULTILINE)
-    assert groups == ["Examples", "Get started", "Build", "Share", "Inspect", "Manage", "Options"]
+    output = p2pmods_in_process("help", "--all").out
+    groups = re.findall(r"^([\w -]+):$", output, re.MULTILINE)
+    assert groups == [
+        "Examples",
+        "Get started",
+        "Build",
+        "Manage",
+        "Share",
+        "Inspect and repair",
+        "Low-level",
+        "Options",
+    ]
     rows = re.findall(r"^  ([\w-]+) +\S.*$", output.partition("started:")[2].partition("Options:")[0], re.MULTILINE)
     assert sorted(rows) == sorted(name for name, command in app.commands.items() if not command.hidden)
     assert max(map(len, output.splitlines())) < 80
@@ -47,7 +56,7 @@ def test_help_of_an_unknown_command_is_a_usage_error(names: tuple[str, ...], exp
 
 
 def test_help_names_every_command_and_loads_no_node() -> None:
-    done = p2pmods("--help", env={"PYTHONPROFILEIMPORTTIME": "1"})
+    done = p2pmods("help", "--all", env={"PYTHONPROFILEIMPORTTIME": "1"})
     loaded = {line.rpartition(" ")[2] for line in done.err.splitlines()}
     assert done.status == 0
     for command in (

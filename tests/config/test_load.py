@@ -417,7 +417,7 @@ def test_corrupt_setup_record_error_has_a_hint(tmp_path: Path, text: str) -> Non
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:3070", "192.0.2.1:3070", "[::]:3070", "laptop.example:3070"])
 def test_non_loopback_address_requires_a_token_and_allow_remote(listen: str) -> None:
-    with pytest.raises(UsageError, match=r"allow_remote = true.*api_token"):
+    with pytest.raises(UsageError, match=r"allow_remote true.*api_token"):
         load({"listen": listen})
     with pytest.raises(UsageError, match="listen"):
         load({"listen": listen}, {"P2PMODS_ALLOW_REMOTE": "on"})

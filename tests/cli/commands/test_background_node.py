@@ -38,7 +38,7 @@ def cache_limit() -> int:
 
 def test_the_background_node_can_be_stopped_restarted_and_removed(data: Path) -> None:
     started = start_service(plan_service({**FLAGS, "disk_limit": "5GB"}))
-    assert "p2pmods service start" in started.hints[0]
+    assert "p2pmods start" in started.hints[0]
     again = start_service(plan_service({}))
     again.undo()
     assert again.node == started.node == find_node(data), "a second run changes nothing, and neither does its undo"
@@ -54,7 +54,7 @@ def test_the_background_node_can_be_stopped_restarted_and_removed(data: Path) ->
     assert cache_limit() == 5_000_000_000
     assert p2pmods_in_process("logs").out.count("node started") == 2
     assert p2pmods_in_process("service", "status").status == 0
-    assert "p2pmods restart" in p2pmods_in_process("stop").out
+    assert "p2pmods start" in p2pmods_in_process("stop").out
     assert p2pmods_in_process("service", "status").status == 1
     assert p2pmods_in_process("service", "remove").status == 0
     assert not settings_file().exists()
@@ -92,4 +92,5 @@ def test_ctrl_c_while_the_node_starts_leaves_no_process(monkeypatch: pytest.Monk
 @pytest.mark.parametrize("command", [("restart",), ("logs",), ("service", "start")])
 def test_commands_that_need_a_service_say_how_to_get_one(command: tuple[str, ...]) -> None:
     done = p2pmods_in_process(*command)
-    assert (done.status, is_one_error(done.err), "p2pmods init`" in done.err) == (1, True, True)
+    advice = "p2pmods start`" if command == ("restart",) else "p2pmods init`"
+    assert (done.status, is_one_error(done.err), advice in done.err) == (1, True, True)

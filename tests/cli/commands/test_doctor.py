@@ -217,7 +217,7 @@ def test_private_modules_that_go_cannot_get_from_the_team_are_reported(
     assert check() == []
     write_joined_swarms(home, [PrivateSwarm("office", bytes(32), (), Patterns("corp.example"))])
     monkeypatch.setenv("GOPRIVATE", "corp.example")
-    assert "setup --strict" in (check()[0].remedy or "")
+    assert "p2pmods init" in (check()[0].remedy or "")
     monkeypatch.setenv("GONOPROXY", "p2pmods")
     assert check()[0].severity is Severity.PASSED
     assert check(uses_node=False)[0].remedy is not None
@@ -310,10 +310,10 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"swarms": [PUBLIC, {**OFFICE, "members": 0}]}, "team", "swarm invite office"),
         ({"swarms": [PUBLIC, {**OFFICE, "members": 0, "address": None}]}, "team", "p2pmods logs"),
         ({"swarms": [PUBLIC, {**OFFICE, "is_secret_stale": True}]}, "team", "new invite"),
-        ({"health__silent": 2, "health__vpn": None}, "network", "--peer"),
+        ({"health__silent": 2, "health__vpn": None}, "network", "config set peers"),
         ({"health__silent": 2}, "network", "VPN"),
         ({"health__mdns": "Address already in use"}, "mDNS", "5353"),
-        ({"health__vpn": "alone"}, "VPN", "--peer-listen"),
+        ({"health__vpn": "alone"}, "VPN", "config set peer_listen"),
         ({"mesh__reluctance": "the connection is metered"}, "metered", "config set metered no"),
         ({"health__outdated": ["fpqapaj7xx"]}, "versions", "upgrade"),
         ({"mesh": {"state": "off", "problem": "another database"}}, "peers", "p2pmods config"),

@@ -87,7 +87,7 @@ async def test_service_saves_flags_without_exposing_secrets(world: World, unit: 
         assert (state["installed"], state["running"]) == (str(unit), True)
     finally:
         stopped = await world.p2pmods("stop")
-    assert "p2pmods restart" in stopped.out
+    assert "p2pmods start" in stopped.out
     assert (await world.p2pmods("service", "status")).status == 1
 
 

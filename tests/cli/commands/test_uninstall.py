@@ -212,7 +212,7 @@ async def test_uninstall_stops_a_running_node(world: World) -> None:
 
 async def test_node_that_systemd_would_restart_is_left_running(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
-    monkeypatch.setattr("p2pmods.cli.commands.uninstall.find_systemd_unit", lambda _pid: seed)
+    monkeypatch.setattr("p2pmods.cli.commands.service.find_systemd_unit", lambda _pid: seed)
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         done = await world.p2pmods("uninstall", "--yes")
