@@ -212,12 +212,12 @@ async def test_uninstall_stops_a_running_node(world: World) -> None:
 
 async def test_node_that_systemd_would_restart_is_left_running(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
-    monkeypatch.setattr("p2pmods.cli.commands.uninstall.find_systemd_unit", lambda _pid: seed)
+    monkeypatch.setattr("p2pmods.cli.commands.service.find_systemd_unit", lambda _pid: seed)
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         done = await world.p2pmods("uninstall", "--yes")
         assert done.status == 1
-        assert "systemd would restart it\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
+        assert "systemd would restart the node\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
         assert "cannot remove the data" in done.err
         assert process.poll() is None
         assert (world.data / "identity.key").exists()
