@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.authentication import ANONYMOUS, sent_secret
+from p2pmods.api.authentication import CONTAINER, sent_secret
 from p2pmods.api.dashboard import STATIC_FILES, static_response
 from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, unshared
 from p2pmods.api.prefix_searches import PrefixSearches
@@ -216,7 +216,7 @@ class App:
             if access is not None and (not is_remote or access.token_name == API_TOKEN_NAME):
                 return access, rest
         if self._listener is Listener.DOCKER and "authorization" not in headers:
-            return ANONYMOUS, path
+            return CONTAINER, path
         return self._authenticator.access(headers, None if is_remote else self._default_access), path
 
 

@@ -35,7 +35,9 @@ def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") ->
     first, *fallbacks = re.split("[,|]", goproxy.strip(" ,|"))
     if api is not None:
         url = urlsplit(api)
-        uses_node = SelfAddresses(Address(url.hostname or "", url.port or 0)).matches(first.strip())
+        # The record has a host name if `listen` does.
+        recorded = record.node if record is not None and urlsplit(record.node).port == url.port else None
+        uses_node = SelfAddresses(Address(url.hostname or "", url.port or 0), recorded).matches(first.strip())
     else:
         uses_node = record is not None and SelfAddresses(Address("", 0), record.node).matches(first.strip())
     strict = uses_node and not fallbacks

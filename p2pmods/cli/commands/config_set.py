@@ -31,6 +31,7 @@ from p2pmods.cli.service.settings import settings_file, settings_for, write_sett
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
 from p2pmods.cli.terminal.output import echo, echo_err, print_messages
 from p2pmods.config.broken_files import Tolerance, tolerance
+from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import RawValue, contains_secret, did_you_mean, parse_raw_value
@@ -195,5 +196,7 @@ def _summary(key: str, config: Config, file: ConfigFile, *, is_removal: bool, is
 def _advice(key: str, config: Config) -> Iterator[str]:
     """Yield what else the user should know after `key` has changed. `config` has the node's new settings."""
     yield from (f"warning: {notice}" for notice in config.notices if notice.startswith(f"{key} ("))
+    if key == "docker":
+        yield from filter(None, [docker_build_hint(config)])
     if key in BY_KEY and os.environ.get(variable := BY_KEY[key].variable):
         yield f"warning: {variable} overrides this setting for the commands in this shell\nhint: unset it"

@@ -340,6 +340,8 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
         yield "Private modules", f"shared: {plan.patterns}" if plan.patterns else "not shared"
     if any(swarm["name"] == PUBLIC for swarm in swarms):
         yield "LAN", "open: public modules are shared with any p2pmods node"
+    elif clients := node.get("status").get("open_to"):
+        yield "LAN", f"open to {printable(', and '.join(['your team'] * bool(swarms) + clients), 600)}"
     else:
         yield "LAN", "closed: only teammates can connect" if swarms else "closed: peer sharing is off"
     if is_on(data):

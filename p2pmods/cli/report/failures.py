@@ -54,10 +54,10 @@ def failure_lines(
 
 
 def missing_text(failures: Sequence[FailedDownload]) -> str:
-    """Return the short form for a table cell: `missing example.com/m@v1.0.0: not found (and 2 more)`."""
+    """Return the short form for a table cell: `cannot download example.com/m@v1.0.0: not found (and 2 more)`."""
     first, *others = _one_per_module(failures)
     more = f" (and {len(others):,} more)" if others else ""
-    return f"missing {display_name(first['name'])}: {_cause(first)}{more}"
+    return f"cannot download {display_name(first['name'])}: {_cause(first)}{more}"
 
 
 def display_name(name: str) -> str:

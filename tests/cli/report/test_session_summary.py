@@ -189,5 +189,5 @@ def test_the_hint_in_an_error_body_stays_on_its_own_line() -> None:
 
 def test_the_short_form_names_the_most_relevant_module_and_counts_the_others() -> None:
     missing = [failure("a.example/c/@v/list"), failure(f"{B}.mod"), failure(f"{B}.zip")]
-    assert missing_text(missing) == f"missing {B}: not found (and 1 more)"
-    assert missing_text(missing[:1]) == "missing the version list of a.example/c: not found"
+    assert missing_text(missing) == f"cannot download {B}: not found (and 1 more)"
+    assert missing_text(missing[:1]) == "cannot download the version list of a.example/c: not found"
