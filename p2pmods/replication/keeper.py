@@ -111,12 +111,18 @@ class Keeper:
             known, sources = sources, self._sources() if missing else sources
             if not sources <= known:
                 self._attempts = {key: tried for key, tried in self._attempts.items() if not tried.is_temporary}
-            now = trio.current_time()
-            due = [key for key in missing if self._attempts.get(key, _Attempts()).next_at <= now]
+            due = self._due(missing)
             self.problem = self._gate.problem(for_others=False) if due else None
             if due and self.problem is None:
                 fetch = partial(self._fetch_in_turn, missing, self._projects.version)
                 await self._prefetcher.fetch_all(due, fetch, max_in_flight=self._limits.max_own_in_flight)
+
+    def _due(self, missing: dict[FileKey, Need]) -> list[FileKey]:
+        """Return the files that are due. A mirror may lack hundreds for good, so finding none must be cheap."""
+        now, attempts = trio.current_time(), self._attempts  # Each attempt is for a missing file.
+        if len(attempts) == len(missing) and all(tried.next_at > now for tried in attempts.values()):
+            return []
+        return [key for key in missing if key not in attempts or attempts[key].next_at <= now]
 
     def _state(self) -> object:
         return self._projects.version, self._inventory.version, self._privacy.state
