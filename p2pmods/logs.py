@@ -64,6 +64,12 @@ def configure_logs(*, verbose: bool = False) -> None:
     )
 
 
+def discard_logs() -> None:
+    """Keep log events out of a command's output, unless this process has already set up its log."""
+    if not structlog.is_configured():
+        structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
+
+
 def _drop_traceback(_logger: object, _name: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
     """Drop the traceback. On a terminal, the reason and location of an internal error are enough."""
     event.pop("exc_info", None)

@@ -54,7 +54,7 @@ def team_create(
     """Set up this machine and create a team that it administers.
 
     Does everything that `p2pmods init` does, shares only with the team, and prints the command that teammates run to
-    join. It also prints the recovery code, which appoints administrators. The code is not stored, so keep it safe.
+    join. It also prints the recovery code, which you need to add or replace an administrator. Keep it safe.
 
     Examples:
       p2pmods team create office

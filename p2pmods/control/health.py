@@ -317,7 +317,8 @@ def team_problem(team: SwarmReport) -> Problem | None:
     rejoin = f"ask a teammate for a new invite, and run `{suggest('join INVITE')}`"
     if (membership := team.get("membership")) is not None:
         if problem := access_problem(name, membership):
-            return problem
+            leave = f"; to give up the team, run `{suggest('team leave')}`" * (membership["state"] == "refused")
+            return problem._replace(hint=problem.hint + leave)
         unreached = []  # Another member may have answered at the entrance, and the addresses in an invite grow old.
     if team.get("is_secret_stale"):  # Other machines that missed the change may still be connected.
         return Problem(f"team {name} has changed its secret, and this node did not get the new one", rejoin)
@@ -333,7 +334,8 @@ def team_problem(team: SwarmReport) -> Problem | None:
         advice = f"check that a teammate's node is running; if one is, {rejoin}"
         return Problem(f"no teammate in {name} is reachable ({cause})", advice)
     invite = suggest("team invite" if membership else f"swarm invite {name}")
-    advice = f"start p2pmods on a teammate's machine, or invite one with `{invite}`"
+    who = "let an administrator " if membership else ""
+    advice = f"start p2pmods on a teammate's machine, or {who}invite one with `{invite}`"
     return Problem(f"no teammate in {name} is online", advice)
 
 

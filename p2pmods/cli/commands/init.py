@@ -107,7 +107,10 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         echo(line)
     print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*started.hints, *_hints(plan, swarms)))])
     if issued is not None:
-        echo("\nThis is the team's recovery code, which appoints administrators. It is not stored, so keep it safe:")
+        echo(
+            "\nThis is the team's recovery code. You need it to add or replace an administrator. It is not stored, "
+            "so keep it safe:"
+        )
         print(f"{request.recovery_code}\n")
         print_invite(issued)
     elif invite is not None and request.name is not None and invite.team_id:

@@ -58,11 +58,13 @@ def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | No
 async def _is_not_found(urls: Sequence[str], path: str, go: GoSettings) -> bool:
     """Return whether every proxy responds in time that it does not have `path`."""
     # Imported late, because they are slow to load and most lists end in `direct`.
+    from p2pmods.logs import discard_logs
     from p2pmods.upstream.file_url import file_path
     from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
     from p2pmods.upstream.net.circuit_breaker import HostReachability
     from p2pmods.upstream.proxy.client import ProxyClient
 
+    discard_logs()
     client = ProxyClient(HostReachability(), limits=UpstreamLimits(), goauth=partial(go.get, "GOAUTH"))
 
     async def is_missing(url: str) -> bool:

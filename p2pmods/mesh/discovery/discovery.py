@@ -20,6 +20,7 @@ from p2pmods.config.values import Address
 from p2pmods.errors import P2pmodsError, PeerError
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
+from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.upstream.net.dial import interleaved
 from p2pmods.util.bounded_dict import BoundedDict
@@ -343,8 +344,9 @@ async def _resolve(address: Address) -> tuple[Address, ...]:
 
 
 def _is_refusal(error: Exception) -> bool:
-    """Return whether the host answered that nothing listens on the port, which proves that it is reachable."""
-    return isinstance(error.__cause__ or error, ConnectionRefusedError)
+    """Return whether the host answered with a closed port or another secret, which proves that it is reachable."""
+    has_other_secret = isinstance(error, PeerError) and isinstance(error.reason, OtherSecret)
+    return has_other_secret or isinstance(error.__cause__ or error, ConnectionRefusedError)
 
 
 def _describe_dial_error(error: Exception) -> str:

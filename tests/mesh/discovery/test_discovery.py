@@ -11,11 +11,12 @@ import trio
 import trio.testing
 
 from p2pmods.config.values import Address
-from p2pmods.errors import Unavailable
+from p2pmods.errors import PeerError, Unavailable
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers
 from p2pmods.mesh.discovery.mdns import Hint
+from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
 from tests.mesh.samples import ANN, BOB, EVE, at, interface, node
 
@@ -393,3 +394,19 @@ async def test_only_announced_nodes_that_were_never_reachable_count_as_unrespons
         await trio.sleep(40)
         assert discovery.statistics().unresponsive_count == expected
         nursery.cancel_scope.cancel()
+
+
+async def test_node_with_another_secret_is_no_network_problem(autojump_clock: trio.testing.MockClock) -> None:
+    """A machine that was removed from a team still announces it."""
+
+    class Rejecting(Network):
+        async def dial(self, address: Address, expect: str | None) -> str:
+            await trio.sleep(0.01)
+            raise PeerError(EVE, OtherSecret("not in this swarm") if expect == EVE else "timed out")
+
+    send, hints = trio.open_memory_channel[Hint](2)
+    for hint in (Hint(EVE, (at("10.0.0.7:4000"),)), Hint(BOB, (BOB_ADDRESS,))):
+        send.send_nowait(hint)
+    discovery = Rejecting({}).discovery(AddressSources(hints=hints))
+    await run_for(40, discovery)
+    assert discovery.statistics().unresponsive_count == 1
