@@ -19,7 +19,7 @@ class FixedPrivacy:
     def may_tell_peers(self, path: str) -> bool:
         return not self.private.matches(path)
 
-    may_ask_proxy = may_ask_sumdb = may_tell_peers
+    counts_as_public = may_ask_proxy = may_ask_sumdb = may_tell_peers
 
     def upstream(self):
         return self._steps

@@ -221,7 +221,7 @@ async def test_rejected_rotation_changes_nothing(world: World, cluster: Cluster,
     assert response.status_code == 409
     problem = response.text.strip().partition("\nhint: ")[0]
     assert "\n" not in problem
-    assert ("not rotated" if without else "cannot rotate") in problem
+    assert ("no teammate has" if without else "cannot rotate") in problem
     assert saved_team(ann).secret == OFFICE.secret
 
 

@@ -321,7 +321,7 @@ async def test_verify_and_the_dashboard_see_pinned_files(world: World) -> None:
 
 @pytest.mark.go
 @pytest.mark.usefixtures("go_command")
-async def test_a_file_whose_signer_is_no_longer_trusted_does_not_count_as_cached(world: World) -> None:
+async def test_a_file_whose_signer_is_no_longer_trusted_counts_only_with_its_hash(world: World) -> None:
     async def missing(signer: str, **env: str) -> set[str]:
         done = await machine.run("check", machine.project([SECRET]), "--json", P2PMODS_SIGNERS=signer, **env)
         nowhere = json.loads(done.out)["nowhere"]
@@ -329,15 +329,14 @@ async def test_a_file_whose_signer_is_no_longer_trusted_does_not_count_as_cached
         return set(nowhere)
 
     world.publish(SECRET, recorded=False)
-    machine, lost, files = Machine(world), await upload(world), {f"{SECRET}.mod", f"{SECRET}.zip"}
+    machine, lost = Machine(world), await upload(world)
     world.upstream.remove(SECRET)
     async with bucket_node(world, "node", signers=[lost]) as laptop:
         await download(laptop, SECRET)
         other = laptop.node_id
-    assert await missing(lost) == set()
-    assert await missing(other) == await missing(other, PATH="") == files
+    assert await missing(lost) == await missing(other) == await missing(other, PATH="") == set()
     async with world.node(private="corp.example", no_proxy="", signers=[other]) as laptop:
-        assert await missing(other) == files
+        assert await missing(other) == set()
         assert not laptop.node.fetcher.local_files.is_held(FileKey(SECRET, FileKind.ZIP))
         assert (await laptop.get("/cached-only/corp.example/secret/@v/list")).status_code != 200
         assert laptop.node.store.imported_versions(SECRET.path, "") == []
