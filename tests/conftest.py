@@ -36,6 +36,12 @@ SIMULATED: Final = (
     "test_takeovers.py",
 )  # These run on the virtual network, and are too slow for the `quick` marker.
 QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
+# The directories whose tests run several nodes or processes each. They are `slow`, except for the MAIN_PATHS.
+SLOW: Final = (
+    *("buildcache", "cli/commands", "cli/modules", "lab", "mesh", "mesh/transfer", "parity", "replication", "team"),
+    "virtual",
+)
+MAIN_PATHS: Final = ("test_check.py", "test_document_sync.py", "test_init.py", "test_team.py", "test_two_nodes.py")
 SHORT_TIMEOUTS: Final = ("httpd", "sumdb_client", "upstream")  # These set limits without the `limits` marker.
 
 
@@ -137,13 +143,21 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     return (os.cpu_count() or 1) + 1
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Add the markers. Leave out the slow tests, unless the command names a path or that marker."""
     for item in items:
         parts = item.path.relative_to(TESTS).parts
         if parts[0] in QUICK and parts[-1] not in SIMULATED and not item.get_closest_marker("go"):
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
+        is_slow = parts[-1] in SIMULATED or ("/".join(parts[:-1]) in SLOW and parts[-1] not in MAIN_PATHS)
+        if is_slow and not any(map(item.get_closest_marker, ("live", "onefile", "wine"))):
+            item.add_marker(pytest.mark.slow)
+    if config.args_source != pytest.Config.ArgsSource.ARGS and "slow" not in config.option.markexpr:
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("slow")])
+        items[:] = [item for item in items if not item.get_closest_marker("slow")]
 
 
 def pytest_collection_finish() -> None:

@@ -8,6 +8,8 @@ import subprocess
 import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
@@ -22,7 +24,6 @@ from simulations.lab.upgrade import MAX_RATIO, install_old_release, new_release
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
-    from pathlib import Path
 
     from simulations.bench.children import Child
     from simulations.bench.upgrade_mirrors import Upgrade
@@ -50,9 +51,11 @@ def fetch_together(
         result = (
             f"{together.total() / alone.total():.3f} ({together.total() / 1e6:.1f} / {alone.total() / 1e6:.1f} MB)"
         )
-        passed = together.total() <= MAX_RATIO * alone.total()
+        # For a new project, each node downloads hundreds of checksum tiles itself, so that ratio has no target.
+        target = f"at most {MAX_RATIO}" * (step == _STEPS[-1])
+        passed = not target or together.total() <= MAX_RATIO * alone.total()
         name = f"{step}: upstream bytes for {len(machines)} teammates / for one"
-        checks.append(Check.of(name, result, f"at most {MAX_RATIO}", passed=passed))
+        checks.append(Check.of(name, result, target, passed=passed))
         for path, excess in () if passed else (together - alone).most_common(15):
             print(f"{step}: {excess / 1e6:.2f} MB more than {alone[path] / 1e6:.2f} MB for {path}")
     return checks
@@ -90,8 +93,8 @@ def measure_idle(machines: Sequence[Machine], project: Project) -> list[Check]:
         download_all(list(machines), project, [LOCAL_URL] * len(machines))
         wait_until(lambda: all(control(m, "status")["held"]["unproven"] == 0 for m in machines), WORK_TIMEOUT, 5)
     with _team(machines, project, "off") as nodes:  # New processes have not kept memory from the download.
-        base_cpu, base_memory = _idle_cost(nodes)
-    checks, added = [Check.of("no replication", _cost_text(base_cpu, base_memory), "", passed=True)], 0
+        base = _idle_cost(nodes)
+    checks, added = [Check.of("no replication", str(base), "", passed=True)], 0
     with _team(machines, project) as nodes:
         for total in PROJECT_COUNTS:
             for number in range(added, total):
@@ -99,25 +102,40 @@ def measure_idle(machines: Sequence[Machine], project: Project) -> list[Check]:
                 directory = _variant(project, machine.directory / f"project{number}", number)
                 _run(machine, directory, python("-m", "p2pmods", "projects", "add", "--data", str(machine.data)))
             _wait_replicated(machines, len(machines))
-            (cpu, memory), added, scale = _idle_cost(nodes), total, total / PROJECT_COUNTS[0]
+            cost, added, scale = _idle_cost(nodes), total, total / PROJECT_COUNTS[0]
             target = f"{CPU_TARGET * scale:g} s, {MEMORY_TARGET * scale / 1e6:g} MB more"
-            passed = cpu <= CPU_TARGET * scale and memory - base_memory <= MEMORY_TARGET * scale
-            checks.append(Check.of(f"{total} projects", _cost_text(cpu, memory), target, passed=passed))
+            passed = cost.cpu <= CPU_TARGET * scale and cost.memory - base.memory <= MEMORY_TARGET * scale
+            checks.append(Check.of(f"{total} projects", str(cost), target, passed=passed))
     return checks
 
 
-def _cost_text(cpu: float, memory: int) -> str:
-    return f"{cpu:.3f} s of CPU a minute, {memory / 1e6:.1f} MB"
+@dataclass(frozen=True, slots=True)
+class _IdleCost:
+    """The CPU seconds and sent packets per minute, and the resident bytes, of the node that uses the most of each."""
+
+    cpu: float
+    packets: float
+    memory: int
+
+    def __str__(self) -> str:
+        return f"{self.cpu:.3f} s of CPU and {self.packets:.0f} packets a minute, {self.memory / 1e6:.1f} MB"
 
 
-def _idle_cost(nodes: Sequence[Child]) -> tuple[float, int]:
-    """Return the CPU seconds per minute and the resident bytes of the node that uses the most of each."""
+def _idle_cost(nodes: Sequence[Child]) -> _IdleCost:
     wait_until(lambda: have_no_work(nodes), WORK_TIMEOUT)
     time.sleep(SETTLE_DELAY)
-    before = [process_counters(node.pid)[0] for node in nodes]
+    before = list(map(_counters, nodes))
     time.sleep(IDLE_DURATION)
-    cpu = max(process_counters(node.pid)[0] - start for node, start in zip(nodes, before, strict=True))
-    return cpu * 60 / IDLE_DURATION, max(usage.resident for node in nodes if (usage := node.usage()))
+    pairs = list(zip(before, map(_counters, nodes), strict=True))
+    cpu, packets = (max(end[i] - start[i] for start, end in pairs) * 60 / IDLE_DURATION for i in range(2))
+    return _IdleCost(cpu, packets, max(usage.resident for node in nodes if (usage := node.usage())))
+
+
+def _counters(node: Child) -> tuple[float, int]:
+    """Return the node's CPU seconds, and the packets that its machine has sent."""
+    lines = Path(f"/proc/{node.pid}/net/dev").read_text().splitlines()
+    columns = next(line for line in lines if "eth0:" in line).partition(":")[2].split()
+    return process_counters(node.pid)[0], int(columns[9])
 
 
 def _variant(project: Project, directory: Path, seed: int) -> Path:
