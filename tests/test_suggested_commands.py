@@ -37,6 +37,7 @@ PROSE = (
     "failed to start\nhint: run `p2pmods logs`",  # likewise
     "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
+    "guests of `p2pmods share`",
     "was blocked with `p2pmods rm`",
     *("p2pmods on a", "p2pmods on th", "urn p2pmods off"),  # not commands
     "p2pmods swarm v1",

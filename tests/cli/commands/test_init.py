@@ -366,4 +366,4 @@ async def test_run_explains_an_unset_team_and_init_decides_about_the_public_swar
     assert "P2PMODS_SWARM" not in (await ann.run("run", "--", "go", "version", P2PMODS_SWARM=INVITE)).err
     assert "used for team office" in (await ann.run("run", "--", "go", "version")).err
     assert "Share public modules" in (await ann.run("init")).out
-    assert "Leave the public swarm" in (await ann.run("init", "lab")).out
+    assert "Let only teammates connect" in (await ann.run("init", "lab")).out

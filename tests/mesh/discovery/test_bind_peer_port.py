@@ -79,7 +79,7 @@ def test_invalid_saved_port_is_ignored(data: Path, content: bytes) -> None:
 
 
 def test_configured_port_has_no_fallback(data: Path, busy_port: int) -> None:
-    with pytest.raises(CannotListenForPeers, match=rf"127.0.0.1:{busy_port}.*\nhint: .*--peer-listen"):
+    with pytest.raises(CannotListenForPeers, match=rf"127.0.0.1:{busy_port}.*\nhint: .*peer_listen"):
         open_sockets(Address("127.0.0.1", busy_port), data)
     assert not (data / PORT_FILE).exists()
 
