@@ -49,7 +49,7 @@ def demo() -> int:
     program = invocation(sys.argv[0])
     echo("Next steps:")
     echo(f"  Build a Go project through p2pmods:      {program} run -- go build ./...")
-    echo(f"  Share modules with others on your LAN:   {program} up")
+    echo(f"  Share modules with your team:            {program} team create NAME")
     return 0
 
 
