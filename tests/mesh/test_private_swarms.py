@@ -139,7 +139,7 @@ async def test_node_that_left_gets_nothing_and_keeps_no_secret(world: World, clu
     await wait_members(ann, 0)
     assert await get_zip(bob, world) == 503
     data = bob.node.config.data
-    assert json.loads((data / "swarms.json").read_text()) == {"swarms": []}
+    assert json.loads((data / "swarms.json").read_text()) == {"swarms": [], "setting_team": "bobs"}
     assert not list((data / "swarms").iterdir())
     assert await bob.control("DELETE", "swarms/office") == {"left": False}
 
