@@ -59,7 +59,6 @@ from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.state_files import BrokenFile, DamagedFile
 from p2pmods.team.administered_teams import AdministeredTeams
-from p2pmods.team.roster import Roster
 from p2pmods.team.rotation import ROTATED_REASON, Rotation
 from p2pmods.team.secret_rotation import announce_leaving
 
@@ -233,8 +232,9 @@ class Swarms:
         from p2pmods.team.report import TeamView
 
         parts = self._administered.documents.get(team.name), self._administered.syncs.get(team.name)
-        roster = self.rotation.roster(team) if names else Roster(swarm_identity(team.setting))
-        return TeamView(team, self._node_id, names, roster, self._running_mesh(team.setting), *parts)
+        return TeamView(
+            team, self._node_id, names, self.rotation.roster(team), self._running_mesh(team.setting), *parts
+        )
 
     def find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
         return next((runner.mesh for runner in self._runners if runner.setting == swarm), None)

@@ -300,7 +300,8 @@ class DocumentSync:
         if not self.document.current.entries:
             return "it is not a member, or has an outdated document"
         await self._follow()
-        self._told[node] = version if not is_reply else self._told.get(node)
+        if not is_reply:  # After a reply, the peer has not requested this node's entries yet.
+            self._told[node] = version
         if node in self.document.current.members:
             self.is_current = True
             self.refusals.pop(node, None)
