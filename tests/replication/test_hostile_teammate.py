@@ -35,7 +35,7 @@ async def eve(world, cluster, monkeypatch):
 
 async def announce(eve, *sets):
     """Announce `sets`, and an honest one with WIDGET."""
-    await wait_until(lambda: TEAM.name in eve.node.commands.projects.team_use.__self__._exchange.teams)
+    await wait_until(lambda: catalogs_of(eve))
     honest = [Need(f"{WIDGET}.mod", size=100), Need(f"{WIDGET}.zip", size=1000)]
     named = {bytes([1, number]) * 4: ProjectSet.of(needs) for number, needs in enumerate((*sets, honest))}
     catalogs_of(eve).announce(eve.node.key.private, "", "", named, named.values(), now=time.time())

@@ -45,11 +45,14 @@ async def wait_private_copy(node):
 
 
 def catalogs_of(node):
-    return node.node.commands.projects.team_use.__self__._exchange.teams[TEAM.name].catalogs
+    """Return the node's catalogs of the team, or None until its background task has loaded them."""
+    team = node.node.commands.projects.team_use.__self__._exchange.teams.get(TEAM.name)
+    return team and team.catalogs
 
 
 def announced(node):
-    return {need.name for item in catalogs_of(node).sets.values() for need in item.needs}
+    catalogs = catalogs_of(node)
+    return {need.name for item in catalogs.sets.values() for need in item.needs} if catalogs else set()
 
 
 @pytest.fixture
@@ -141,7 +144,7 @@ async def test_private_copy_pins_nothing_until_a_build_uses_it(world, cluster, h
         assert (await (await command(bob, go_sum(world, LIB)))(LIB, "zip")).content == world.zips[LIB]
     else:
         cid = await start(cluster, "cid", bob, offline=True, team=TEAM)
-        await wait_until(lambda: bob.node_id in catalogs_of(cid).members)
+        await wait_until(lambda: catalogs_of(cid) and bob.node_id in catalogs_of(cid).members)
         assert await fetch_statuses(cid) == {200}
         assert not bob.node.store.manifests.has(LIB)
         await cluster.stop(cid)
