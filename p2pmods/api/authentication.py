@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 # A server is often its clients' only proxy, so they are all `strict`: a temporary failure is not a 404.
 ANONYMOUS: Final = Access(strict=True, is_remote=True, is_public_only=True)
-CONTAINER: Final = replace(ANONYMOUS)  # The same access, for a client of the Docker listener.
+CONTAINER: Final = replace(ANONYMOUS, is_container=True)
 _CHALLENGES: Final = [("WWW-Authenticate", 'Basic realm="p2pmods"'), ("WWW-Authenticate", 'Bearer realm="p2pmods"')]
 _FORWARDING_HEADERS: Final = ("forwarded", "x-forwarded-", "x-real-ip")  # prefixes of their names
 NETRC_HINT: Final = "hint: add `machine HOST:PORT login NAME password TOKEN` to ~/.netrc, and use an https:// URL"

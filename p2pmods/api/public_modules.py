@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.api.authentication import CONTAINER, NETRC_HINT, unauthorized
+from p2pmods.api.authentication import NETRC_HINT, unauthorized
 from p2pmods.api.module_proxy_responses import NO_STORE, failure_response, listing_response
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute, SumdbRoute
 from p2pmods.api.sumdb import parse_lookup_name
@@ -296,7 +296,7 @@ def _module_path(route: FileRoute | ListRoute | QueryRoute | SumdbRoute) -> str 
 
 
 def _hint(access: Access) -> str:
-    if access is CONTAINER:
+    if access.is_container:
         return "hint: for private modules, set the node's `api_token`, and append /TOKEN to the URL in GOPROXY"
     return NETRC_HINT if access.token_name is None else _PRIVATE_SCOPE_HINT
 

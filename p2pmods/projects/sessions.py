@@ -103,7 +103,8 @@ class Access:
 
     `strict` means that no other proxy follows this one. `is_provisional` means that the client has not been
     identified yet. `is_remote` means that the client is not treated as a command on this machine, and so never has a
-    session. `token_name` is the name of its named token, or "api_token".
+    session. `token_name` is the name of its named token, or "api_token". `is_container` means that it uses the Docker
+    listener without a token.
     """
 
     session: Session | None = None
@@ -112,6 +113,7 @@ class Access:
     is_remote: bool = False
     is_public_only: bool = False
     token_name: str | None = None
+    is_container: bool = False
 
     @property
     def is_offline(self) -> bool:

@@ -61,7 +61,9 @@ async def test_a_container_gets_private_modules_only_with_a_token_that_allows_th
             assert (await http.get(path, headers=bearer(private))).status_code == 200
             assert (await http.get(path, headers=bearer(public))).status_code == 403
             assert (await http.get(path, headers=bearer("mistyped"))).status_code == 401
-            assert (await http.get(path)).status_code == 401
+            refusal = await http.get(path)
+            assert refusal.status_code == 401
+            assert "append /TOKEN" in refusal.text
         assert (await node.file(WIDGET, "zip")).status_code == 401  # The main listener still needs a token.
 
 
