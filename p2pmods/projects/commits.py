@@ -52,16 +52,15 @@ class Repository:
                 return cls(top, git_dir, git_dir / _read_pointer(git_dir / "commondir"))
         return None
 
-    @property
     def rebase_markers(self) -> list[Path]:
-        """The directories of which one exists while a rebase is in progress."""
-        return [self.git_dir / "rebase-merge", self.git_dir / "rebase-apply"]
+        """Return the directories that show a rebase in progress, if there is one. Blocks."""
+        return list(filter(os.path.exists, [self.git_dir / "rebase-merge", self.git_dir / "rebase-apply"]))
 
     def watched_files(self, refs: Iterable[str]) -> list[Path]:
         """Return the files of which one changes when the current branch, its upstream or one of `refs` does."""
         shared = ("config", "packed-refs", "reftable/tables.list", *refs)
         own = ("HEAD", "reftable/tables.list")
-        return [*(self.common_dir / name for name in shared), *(self.git_dir / name for name in own)]
+        return list({*(self.common_dir / name for name in shared), *(self.git_dir / name for name in own)})
 
 
 def _read_pointer(file: Path) -> str:

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification times, those of FAT
-_PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "go.work.sum", "vendor/modules.txt")
+_PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor/modules.txt")
 
 log = structlog.get_logger()
 
@@ -211,6 +211,7 @@ def _read_tree(
     is_workspace = os.path.isfile(work)  # noqa: PTH113  # Path.is_file raises some errors.
     if not is_workspace and not os.path.isfile(directory / "go.mod"):  # noqa: PTH113
         return None
+    watch.files += [directory / "go.work.sum"] * is_workspace
     tree = _Tree(Path(os.path.realpath(directory)))
     if (repository := Repository.containing(tree.root)) is not None:
         tree.modules[repository] = []
@@ -220,10 +221,10 @@ def _read_tree(
             if (repository := Repository.containing(real := Path(os.path.realpath(module)))) is not None:
                 tree.modules.setdefault(repository, []).append(real)
         files = find_go_files(directory, {"GOWORK": str(work) if is_workspace else "off"})
-        markers = [marker for repository in tree.modules for marker in repository.rebase_markers]
+        markers = [marker for repository in tree.modules for marker in repository.rebase_markers()]
         watch.files += markers
         tree.is_vendored = files is not None and files.is_vendored
-        if files is not None and not any(map(os.path.exists, markers)):
+        if files is not None and not markers:
             project = files.read()
             toolchain = required_files(project, environ, local_go()).toolchain_file
             tree.needs = Needs.of(GoSum({}) if tree.is_vendored else project.sums, project.selected, toolchain)

@@ -147,12 +147,15 @@ class Exchange:
             elif neighbor.epoch == epoch:
                 neighbor.told, neighbor.told_at = cursor.position, now
 
-        async with open_tasks() as tasks:
-            for node in chosen.difference(mesh.bans.unreachable_nodes()):
-                neighbor = team.neighbors.setdefault(node, Neighbor())
-                is_old = now >= neighbor.told_at + self._limits.remind_interval and mesh.links.is_linked(node)
-                if neighbor.told != cursor.position or is_old:
-                    tasks.start_soon(notify, node, neighbor)
+        def is_due(node: str) -> bool:
+            neighbor = team.neighbors.setdefault(node, Neighbor())
+            is_old = now >= neighbor.told_at + self._limits.remind_interval and mesh.links.is_linked(node)
+            return neighbor.told != cursor.position or is_old
+
+        if due := list(filter(is_due, chosen.difference(mesh.bans.unreachable_nodes()))):
+            async with open_tasks() as tasks:
+                for node in due:
+                    tasks.start_soon(notify, node, team.neighbors[node])
 
     async def _on_notice(self, mesh: Mesh, call: PeerRequest) -> None:
         team, cursor = await self._team_of(mesh), call.message.cursor

@@ -10,7 +10,7 @@ import math
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
@@ -56,6 +56,13 @@ def is_hidden(path: str, private: Iterable[PrivateLists], privacy: Privacy) -> b
     )
 
 
+class _Missing(NamedTuple):
+    """A file to fetch, with its hash in go.sum. `is_required` means that a build is known to read it, or may soon."""
+
+    h1: str
+    is_required: bool
+
+
 @dataclass(frozen=True, slots=True)
 class _Attempts:
     """The attempts at a file that is still missing. `is_temporary` means that another source may bring it."""
@@ -99,40 +106,42 @@ class Keeper:
     async def run(self) -> None:
         """Fetch missing files until canceled."""
         state: object = None
-        missing: dict[FileKey, Need] = {}
-        sources = frozenset[str]()
+        missing: dict[FileKey, _Missing] = {}
+        sources, next_at = frozenset[str](), -math.inf
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
             if state != self._state():
                 await self._gate.wait_idle()
+                before = missing
                 with suppress(StoreError):  # The disk check reports it.
                     state, missing = self._state(), await trio.to_thread.run_sync(self._find_missing)
-                self._attempts = {key: attempts for key, attempts in self._attempts.items() if key in missing}
+                self._attempts = {
+                    key: tried for key, tried in self._attempts.items() if missing.get(key) == before[key]
+                }
+                next_at = -math.inf
             known, sources = sources, self._sources() if missing else sources
             if not sources <= known:
                 self._attempts = {key: tried for key, tried in self._attempts.items() if not tried.is_temporary}
-            due = self._due(missing)
+                next_at = -math.inf
+            if (now := trio.current_time()) < next_at:  # A mirror may lack hundreds of files for good.
+                continue
+            times = {key: self._attempts.get(key, _Attempts()).next_at for key in missing}
+            due, next_at = [key for key, at in times.items() if at <= now], min(times.values(), default=math.inf)
             self.problem = self._gate.problem(for_others=False) if due else None
             if due and self.problem is None:
                 fetch = partial(self._fetch_in_turn, missing, self._projects.version)
                 await self._prefetcher.fetch_all(due, fetch, max_in_flight=self._limits.max_own_in_flight)
 
-    def _due(self, missing: dict[FileKey, Need]) -> list[FileKey]:
-        """Return the files that are due. A mirror may lack hundreds for good, so finding none must be cheap."""
-        now, attempts = trio.current_time(), self._attempts  # Each attempt is for a missing file.
-        if len(attempts) == len(missing) and all(tried.next_at > now for tried in attempts.values()):
-            return []
-        return [key for key in missing if key not in attempts or attempts[key].next_at <= now]
-
     def _state(self) -> object:
         return self._projects.version, self._inventory.version, self._privacy.state
 
-    def _find_missing(self) -> dict[FileKey, Need]:
+    def _find_missing(self) -> dict[FileKey, _Missing]:
         """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
 
         Zips that go.sum lists only for the tests of dependencies come last, because no build waits for them.
         """
         missing: dict[Need, bool] = {}  # whether each can wait
+        required = set[Need]()
         for project in self._projects.all():
             needs = [*project.needs(self._projects.platforms), *_infos(project.listed), *_infos(project.fetched)]
             new = set(needs).difference(self._inventory.find(needs), missing)
@@ -142,9 +151,11 @@ class Keeper:
                 is_allowed = not is_hidden(need.path, project.settings.private, self._privacy)
                 if is_wanted and is_allowed and not self._inventory.is_refused(need.name):
                     missing[need] = need.is_zip and need.path in unused
-        return {need.key: need for need in sorted(missing, key=missing.__getitem__)}
+            required |= missing.keys() & project.build
+            required |= (missing.keys() & project.fetched).difference(project.listed)
+        return {need.key: _Missing(need.h1, need in required) for need in sorted(missing, key=missing.__getitem__)}
 
-    async def _fetch_in_turn(self, needs: dict[FileKey, Need], version: int, key: FileKey) -> None:
+    async def _fetch_in_turn(self, missing: dict[FileKey, _Missing], version: int, key: FileKey) -> None:
         """Fetch one file, unless the projects have changed since `version`, and others may be more urgent."""
         if self.problem is not None or self._projects.version != version:
             return
@@ -154,15 +165,16 @@ class Keeper:
         is_temporary, count = True, self._attempts.get(key, _Attempts()).count + 1
         try:
             with unattended():
-                await self._fetch(key, needs[key].h1)
+                await self._fetch(key, missing[key].h1)
+            is_temporary = key.kind is not FileKind.INFO  # If no source has one, it is synthesized and not stored.
         except FetchFailed as failure:
             is_temporary = failure.verdict is FailureVerdict.UNAVAILABLE or not self._privacy.may_ask_proxy(
                 key.module.path
             )
         finally:  # A success counts too, because the file may not reach the store.
             longest = self._limits.reread_interval if is_temporary else self._limits.max_missing_delay
-            is_optional = key.kind is FileKind.INFO and not is_temporary  # No build needs it, and a mirror lacks it.
-            delay = longest if is_optional else Backoff(4 * self._limits.poll_interval, longest).delay(count)
+            is_urgent = is_temporary or missing[key].is_required  # A mirror often has only what builds have read.
+            delay = Backoff(4 * self._limits.poll_interval, longest).delay(count) if is_urgent else longest
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary)
 
     async def _fetch(self, key: FileKey, h1: str) -> None:

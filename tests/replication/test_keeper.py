@@ -92,14 +92,31 @@ async def test_failed_download_is_retried_without_an_entry_in_the_failures(world
     assert (await node.status())["failures"] == []
 
 
-async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world, cluster):
+@pytest.mark.parametrize("has_mod", [False, True])
+async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world, cluster, has_mod):
     world.publish()
     world.upstream.fault(".info", upstream_faults.status(404))
     world.upstream.fault(".zip", upstream_faults.status(404), times=3)
     node = await cluster.start("ann", replicate="own")
+    if has_mod:  # The node then synthesizes the `.info` file.
+        assert (await node.file(WIDGET, "mod")).status_code == 200
     await add_project(world, node, WIDGET)
     await wait_until(lambda: has(node, WIDGET))
     assert world.asked(".info") == 1
+
+
+async def test_file_that_no_build_reads_and_the_proxy_lacks_is_not_requested_again_soon(world, cluster):
+    world.publish(), world.publish(GADGET)
+    node, files = await cluster.start("ann", replicate="own"), project_files(world, WIDGET)
+    files["go.sum"] = project_files(world, GADGET, WIDGET)["go.sum"]
+    world.upstream.fault("gadget/@v/", upstream_faults.status(404))
+    world.upstream.fault(".zip", upstream_faults.status(404), times=3)
+    shop = write_files(world.directory / "shop", files)
+    described = {"project": str(shop), "go_sum": files["go.sum"], "selected": [str(WIDGET)]}
+    await node.control("POST", "projects", {"action": "add", **described})
+    await wait_kept(node, WIDGET)
+    asked = [path.rpartition(".")[2] for path in world.upstream.requests if "gadget/@v/" in path]
+    assert sorted(asked) == ["info", "mod", "zip"]
 
 
 async def test_version_control_and_credential_commands_are_never_run(world, cluster, monkeypatch):
