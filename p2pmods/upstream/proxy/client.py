@@ -345,6 +345,10 @@ class ProxyClient:
             if now >= log_at:
                 self._log_wait(request, f"upstream {'download stalled' if request.head else 'is slow to respond'}")
 
+    def close_stale_connections(self) -> None:
+        """Close the expired idle connections, which would send keepalive packets until the server closed them."""
+        self._pool.close_stale()
+
     def statistics(self) -> tuple[HostStatistics, ...]:
         """Return the statistics of each host contacted so far."""
         return tuple(host.statistics() for host in self._hosts.values())

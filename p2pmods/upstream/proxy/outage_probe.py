@@ -1,4 +1,4 @@
-"""Probe unreachable upstreams in the background, and log requests that keep clients waiting."""
+"""Probe unreachable upstreams in the background, log slow requests, and close expired connections."""
 
 from __future__ import annotations
 
@@ -38,10 +38,13 @@ class OutageProbe:
         async with open_tasks() as nursery:
             task_status.started()
             while True:
-                if trio.current_time() > self._requested_at + PROBE_DURATION and not self._client.is_busy:
+                if self._client.is_busy:
+                    self._requested_at = trio.current_time()
+                elif trio.current_time() > self._requested_at + PROBE_DURATION:
                     await self._requested.park()
                 await trio.sleep(self._client.limits.probe_interval * (1 + self._random() / 4))
                 self._client.log_long_waits()
+                self._client.close_stale_connections()
                 now = trio.current_time()
                 host = self._client.reachability.next_to_probe(self._client.authorities, now=now)
                 if host is not None:

@@ -155,14 +155,15 @@ class ConnectionPool:
 
     def release(self, url: RequestUrl, connection: UpstreamConnection) -> None:
         """Return a connection to the pool after its request has finished or was abandoned."""
-        self._close_stale()
+        self.close_stale()
         if self._is_closed or not connection.is_reusable:
             connection.close()
             return
         connection.idle_since = trio.current_time()
         self._idle.setdefault((url.scheme, url.authority), []).append(connection)
 
-    def _close_stale(self) -> None:
+    def close_stale(self) -> None:
+        """Close the connections that have been idle for too long to be used again."""
         for idle in self._idle.values():  # each list is ordered by idle_since
             while idle and trio.current_time() - idle[0].idle_since >= self._idle_timeout:
                 idle.pop(0).close()

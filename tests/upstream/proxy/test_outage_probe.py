@@ -42,6 +42,9 @@ class UnreachableClient:
     def log_long_waits(self) -> None:
         """Do nothing, because no request is waiting."""
 
+    def close_stale_connections(self) -> None:
+        """Do nothing, because there is no connection."""
+
     async def probe(self, authority: str) -> None:
         assert authority == HOST
         self.probe_times.append(trio.current_time())

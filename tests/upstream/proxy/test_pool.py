@@ -18,8 +18,10 @@ from p2pmods.upstream.net.connect_watchdog import ConnectWatchdog
 from p2pmods.upstream.net.dial import NameResolver, dial, interleaved
 from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT, TcpStream
 from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.proxy.outage_probe import OutageProbe
 from p2pmods.upstream.proxy.pool import ConnectionPool
 from p2pmods.upstream.proxy.url import parse_request_url
+from tests.polling import wait_until
 from tests.upstream.world import QUICK, ZIP
 
 
@@ -83,6 +85,18 @@ async def test_connection_is_closed_after_the_idle_timeout(fake: FakeUpstream) -
         assert await client.get(fake.url, path.removeprefix("/"), ResourceKind.MOD)
     client.close()
     assert fake.connections == 3
+
+
+async def test_expired_connection_is_closed_without_another_request(fake: FakeUpstream) -> None:
+    limits = replace(QUICK, idle_timeout=0.05, probe_interval=0.01)
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
+    async with trio.open_nursery() as nursery:
+        await nursery.start(OutageProbe(client).run)
+        assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
+        await wait_until(lambda: fake._admitted == 0)
+        nursery.cancel_scope.cancel()
+    client.close()
 
 
 async def test_at_most_eight_zips_are_downloaded_concurrently(fake: FakeUpstream, client: ProxyClient) -> None:
