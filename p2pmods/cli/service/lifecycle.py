@@ -360,7 +360,7 @@ def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:
     """
     settings, deadline = settings_for(data), time.monotonic() + UNLOAD_TIMEOUT
     # After a clean stop, the restarter exits by itself, with a status that tells Task Scheduler that all went well.
-    while settings and stopped and start_record().started and find_restarter() and time.monotonic() < deadline:
+    while settings and stopped and find_restarter() and time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL)
     record = start_record()
     if settings is None or not record.started or (stopped is not None and stopped.pid == record.pid):
