@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 from pathlib import Path
+from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 import hypothesis
@@ -138,6 +139,25 @@ def internal_errors(_fail_on_internal_errors: list[str]) -> list[str]:
     return _fail_on_internal_errors
 
 
+@pytest.fixture(autouse=True)
+def _seed_scheduler(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With `--shuffle`, seed the order in which trio runs ready tasks. A test gets the same seed if it runs alone."""
+    if (seed := request.config.getoption("shuffle")) is not None:
+        monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
+        monkeypatch.setattr("trio._core._run._r", Random(f"{seed} {request.node.nodeid}"))
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--shuffle", type=int, metavar="SEED", help="Shuffle the tests and trio's scheduling with this seed."
+    )
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    seed = config.getoption("shuffle")
+    return [] if seed is None else [f"random order: --shuffle={seed}"]
+
+
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """Use one worker more than there are processors, because many tests wait for sockets and subprocesses."""
     return (os.cpu_count() or 1) + 1
@@ -158,6 +178,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.args_source != pytest.Config.ArgsSource.ARGS and "slow" not in config.option.markexpr:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("slow")])
         items[:] = [item for item in items if not item.get_closest_marker("slow")]
+    if (seed := config.getoption("shuffle")) is not None:
+        items.sort(key=lambda item: _shuffled_position(item, seed))
+
+
+def _shuffled_position(item: pytest.Item, seed: int) -> tuple[float, float]:
+    """Return a sort key that is the same in every worker. A file's tests stay together, to share its fixtures."""
+    file = item.nodeid.partition("::")[0]
+    return Random(f"{seed} {file}").random(), Random(f"{seed} {item.nodeid}").random()
 
 
 def pytest_collection_finish() -> None:
