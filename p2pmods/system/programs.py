@@ -20,6 +20,15 @@ EXE: Final = ".exe" if sys.platform == "win32" else ""
 _SCRIPTS: Final = (".bat", ".cmd") if EXE else ()
 _EXTENSIONS: Final = (".com", EXE, *_SCRIPTS) if EXE else ("",)  # the PATHEXT extensions that CreateProcess can start
 _PLAIN_WORD: Final = re.compile(r"[\w@+:./\\-]+")
+# On macOS, this stub runs the Git of the developer tools, or else opens a dialog that offers to install them.
+GIT_STUB: Final = "/usr/bin/git" if sys.platform == "darwin" else None
+# Where `xcode-select` records the developer directory, followed by the default ones.
+_DEVELOPER_DIRECTORIES: Final = (
+    "/var/select/developer_dir",
+    "/var/db/xcode_select_link",
+    "/Applications/Xcode.app",
+    "/Library/Developer/CommandLineTools",
+)
 
 
 def look_path(name: str, environ: Mapping[str, str], *, like_shell: bool = False) -> str | None:
@@ -39,13 +48,28 @@ def look_path(name: str, environ: Mapping[str, str], *, like_shell: bool = False
     )
 
 
+def find_git(environ: Mapping[str, str]) -> str | None:
+    """Return the `git` on PATH, or None if there is none or it is the stub of a Mac without developer tools."""
+    git = look_path("git", environ)
+    if git is None or os.path.realpath(git) != GIT_STUB:
+        return git
+    directories = [environ["DEVELOPER_DIR"]] if environ.get("DEVELOPER_DIR") else _DEVELOPER_DIRECTORIES
+    candidates = (Path(root, inside, "usr/bin/git") for root in directories for inside in ("", "Contents/Developer"))
+    return git if any(os.access(candidate, os.X_OK) for candidate in candidates) else None
+
+
 def invocation(command: Sequence[str | Path], environ: Mapping[str, str]) -> list[str] | str:
     """Return the arguments to pass to `subprocess` in order to run `command`.
 
-    Raises OSError, or FileNotFoundError if the program is not on PATH.
+    Raises OSError, or FileNotFoundError if the program is not on PATH, or is a `git` that `find_git` rejects.
     """
     name, *arguments = map(str, command)
-    program = look_path(name, environ) if Path(name).name == name else name
+    if name == "git":
+        program = find_git(environ)
+    elif Path(name).name == name:
+        program = look_path(name, environ)
+    else:
+        program = name
     if program is None:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
     if not program.lower().endswith(_SCRIPTS):

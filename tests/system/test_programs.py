@@ -15,7 +15,8 @@ from p2pmods.cli.run_child import NoSuchProgram, execute, find_program
 from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.projects.client_process import is_alive
-from p2pmods.system.programs import invocation, look_path
+from p2pmods.system import programs
+from p2pmods.system.programs import find_git, invocation, look_path
 from tests.polling import wait_until_sync
 from tests.scripts import script
 
@@ -48,6 +49,22 @@ def test_internal_lookups_ignore_relative_path_entries(environ, tmp_path, entry)
     assert find_go(environ).parent == tmp_path / "Büro tools"
     with pytest.raises(FileNotFoundError):
         invocation(["git", "status"], environ)
+
+
+@pytest.mark.posix("the stub exists only on macOS")
+@pytest.mark.parametrize("installed", ["CommandLineTools", "Xcode.app/Contents/Developer"])
+def test_git_stub_of_macos_runs_only_with_the_developer_tools(tmp_path, monkeypatch, installed):
+    stub = str(script(tmp_path.resolve() / "bin" / "git", "sys.exit(66)"))
+    monkeypatch.setattr(programs, "GIT_STUB", stub)
+    monkeypatch.setattr(programs, "_DEVELOPER_DIRECTORIES", (tmp_path / "Xcode.app", tmp_path / "CommandLineTools"))
+    environ = {"PATH": str(Path(stub).parent)}
+    (tmp_path / installed / "usr" / "bin").mkdir(parents=True)  # An upgrade of macOS can leave this behind.
+    assert find_git(environ) is None
+    with pytest.raises(FileNotFoundError):
+        invocation(["git", "status"], environ)
+    script(tmp_path / installed / "usr" / "bin" / "git", "sys.exit(0)")
+    assert invocation(["git", "status"], environ) == [stub, "status"]
+    assert find_git({**environ, "DEVELOPER_DIR": str(tmp_path / "deleted")}) is None
 
 
 def test_user_commands_honor_a_dot_in_path(environ):
