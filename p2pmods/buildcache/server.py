@@ -86,10 +86,12 @@ class BuildCacheServer:
             if isinstance(call.message, GetCompiled):
                 self.uploaded.add(call.peer, len(body), files=1)
 
-        if self._is_on():
-            await mesh.sender.upload(call, send)
-        else:
+        if not self._is_on():
             await call.refuse(NOT_HELD, "the shared build cache is disabled")
+        elif call.local_host in mesh.local_addresses.vpn_addresses and mesh.sender.is_throttled(call.peer):
+            await call.refuse(NOT_HELD, "compiled packages are not uploaded over a VPN")  # Compiling is faster.
+        else:
+            await mesh.sender.upload(call, send)
 
     def _read_attestations(self, mesh: Mesh, call: PeerRequest) -> bytes:
         tags = call.message.tags

@@ -117,7 +117,7 @@ class MeshCommands:
         for mesh in self._meshes():
             if mesh.policy.paused != paused:
                 mesh.policy.paused = paused
-                mesh.store_advertiser.refresh()
+                mesh.on_uploads_changed()
         return {"mesh": self.mesh()}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:

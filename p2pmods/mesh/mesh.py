@@ -28,8 +28,9 @@ from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.links.connection import OtherSecret
+from p2pmods.mesh.membership.teammate_status import TeammateStatus
 from p2pmods.mesh.sumdb_peers import SumdbPeers
-from p2pmods.mesh.upload_policy import UploadPolicy, upload_rate
+from p2pmods.mesh.upload_policy import VPN_RATE, UploadPolicy, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined, Suspected
@@ -82,11 +83,12 @@ class Mesh:
         self.sockets = start.sockets or open_sockets(settings.peer_listen, settings.data, start.ports)
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
-        self._upload_policy = UploadPolicy(
-            settings.upload_limit, settings.metered, policy, self.store_advertiser.refresh
-        )
+        self.teammates = TeammateStatus(self.links, self.roles, policy, lambda: self.local_addresses)
+        policy.is_over_vpn = self.teammates.is_over_vpn
+        self._upload_policy = UploadPolicy(settings.upload_limit, settings.metered, policy, self.on_uploads_changed)
         self._publish_addresses(self._read_local_addresses())
         context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
+        self.sender.vpn_rate_limiter.rate = VPN_RATE if settings.upload_limit.is_automatic else None
         self.roles.wake()
 
     def _build(self, inputs: MeshInputs) -> None:
@@ -177,6 +179,11 @@ class Mesh:
         self.bans.unban_all()
         self._coordinator.home.forget_failures(now=trio.current_time())
 
+    def on_uploads_changed(self) -> None:
+        """Tell the peers that uploads have started or stopped."""
+        self.store_advertiser.refresh()
+        self.teammates.publish()
+
     def rediscover(self) -> None:
         """Dial all known addresses again, without waiting for their backoff."""
         self._discovery.on_network_changed(self.local_addresses)
@@ -232,6 +239,7 @@ class Mesh:
         """Handle a new link to `node`, whichever side dialed."""
         self.bans.unban(node)
         self._identification.identify_to(node)
+        self.teammates.report_to(node)
         self._remember_addresses(node)
         if self._coordinator.on_linked(node, now=trio.current_time()):
             self._services.start_soon(self.sumdb_peers.compare_heads, node, self.context.check_head)
@@ -240,6 +248,7 @@ class Mesh:
         self.roles.wake()
 
     def _on_unlinked(self, node: str) -> None:
+        self.teammates.on_unlinked(node)
         self._coordinator.on_unlinked(node, now=trio.current_time())
         self.directory.wake()
         self.roles.wake()
@@ -259,12 +268,11 @@ class Mesh:
             self._discovery.met(node, self._address_check.confirm(host, self.records.addresses(node)))
 
     def _publish_addresses(self, flags: int) -> None:
-        self.policy.vpn_addresses = (
-            self.local_addresses.vpn_addresses if self._settings.upload_limit.is_automatic else frozenset()
-        )
-        self._coordinator.on_network_changed(
-            self.local_addresses.endpoints, flags | SEED * self._settings.seed, now=trio.current_time()
-        )
+        avoids_vpns = self.policy.is_public and self._settings.upload_limit.is_automatic
+        self.policy.vpn_addresses = self.local_addresses.vpn_addresses if avoids_vpns else frozenset()
+        flags |= SEED * self._settings.seed | self.teammates.own_flags
+        self._coordinator.on_network_changed(self.local_addresses.endpoints, flags, now=trio.current_time())
+        self.teammates.publish()  # A link can be older than the discovery of the tunnel that it uses.
 
     def _read_local_addresses(self) -> int:
         """Update `local_addresses` from this machine's interfaces, and return the flags for the node's record."""

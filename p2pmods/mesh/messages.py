@@ -1,4 +1,4 @@
-"""Wire messages for introductions, relayed files, machine names and withdrawal reports."""
+"""Wire messages for introductions, relayed files, machine names, link status and withdrawal reports."""
 
 from __future__ import annotations
 
@@ -93,6 +93,18 @@ class Identify:
 
     version: str = attrs.field(validator=_check_version)
     name: str | None = attrs.field(validator=_check_name)
+
+
+@message(39)
+class LinkStatus:
+    """A notice to a teammate, sent over each new link and when the sender starts or stops uploading.
+
+    `is_over_vpn` says that the sender's end of the link is a VPN interface. `flags` are those of its record that say
+    why it is not uploading.
+    """
+
+    is_over_vpn: bool
+    flags: int = attrs.field(validator=between(0, 0xFFFF))
 
 
 @message(32)

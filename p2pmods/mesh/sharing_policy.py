@@ -43,10 +43,12 @@ class SharingPolicy:
         # In a team with an administrator, a CI job has the secret, but is no member, and its signatures do not count.
         self.is_member: Callable[[str], bool] = lambda _node: True
         self.may_sign: Callable[[str], bool] = lambda _node: True
+        # Whether a teammate is reached over a VPN. See `TeammateStatus.is_over_vpn`.
+        self.is_over_vpn: Callable[[str], bool] = lambda _node: False
         self.paused = False  # whether the user has paused uploads
         self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
         self.metered_known = trio.Event()
-        # this machine's VPN addresses, over which nothing is uploaded
+        # this machine's VPN addresses, over which nothing is uploaded; always empty in a team
         self.vpn_addresses: frozenset[str] = frozenset()
         self.suspend_reason: str | None = None  # why uploads are suspended although the user did not pause them
 

@@ -1,7 +1,8 @@
 """Decides when and how fast the node uploads.
 
 By default, uploads are unlimited on Ethernet, rate limited on Wi-Fi, and suspended on a low battery or a metered
-connection. An explicit upload limit overrides all of these.
+connection. Uploads to teammates over a VPN have a lower rate of their own. An explicit upload limit overrides all of
+these.
 """
 
 from __future__ import annotations
@@ -73,6 +74,7 @@ async def is_metered(
 
 
 WIFI_RATE: Final = 50e6 / 8  # bytes per second; all stations share the Wi-Fi channel
+VPN_RATE: Final = 10e6 / 8  # bytes per second; a home's uplink and the company's VPN gateway have other work too
 LOW_BATTERY_PERCENT: Final = 50  # A discharging battery below this charge suspends uploads.
 CHECK_INTERVAL: Final = 30.0  # seconds between checks of the battery and the connection
 

@@ -170,7 +170,7 @@ class Exchange:
 
     async def _on_request(self, mesh: Mesh, call: PeerRequest) -> None:
         team, request = await self._team_of(mesh), call.message
-        if team is None or not mesh.policy.is_uploading_over(call.local_host):
+        if team is None or not mesh.policy.is_uploading:
             await call.refuse(BUSY, "this node is not sharing now")
         elif isinstance(request, ListCatalogs):
             await call.reply(team.catalogs.changes_since(request.cursor))
@@ -265,8 +265,8 @@ class _LogReader:
         return found, len(unknown)
 
     async def _request(self, request: object, expected: type[T], max_size: int = 0) -> tuple[T, bytes]:
-        deadline, vpn = trio.current_time() + self._limits.exchange_timeout / 4, self._mesh.policy.vpn_addresses
-        response = await self._mesh.links.request(self._node, request, deadline=deadline, not_over=vpn)
+        deadline = trio.current_time() + self._limits.exchange_timeout / 4
+        response = await self._mesh.links.request(self._node, request, deadline=deadline)
         if not isinstance(response.message, expected) or response.length is None or response.length > max_size:
             await response.discard()
             raise PeerError(self._node, f"unexpected response, or one larger than {max_size:,} bytes")

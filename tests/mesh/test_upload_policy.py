@@ -169,10 +169,13 @@ async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
     assert not any(isinstance(message, Advert) or message.holding for message in messages)
 
 
-async def test_explicit_upload_limit_allows_vpns(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_teams_and_an_explicit_limit_allow_vpns(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     addresses = select_addresses([ETHERNET, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
     monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (addresses, 0))
     mesh = scene.mesh
+    mesh._publish_addresses(mesh._read_local_addresses())
+    assert mesh.policy.vpn_addresses == frozenset()
+    mesh.policy.is_public = True
     mesh._publish_addresses(mesh._read_local_addresses())
     assert mesh.policy.vpn_addresses == {"10.8.0.5"}
     mesh._settings = replace(mesh._settings, upload_limit=OFF)

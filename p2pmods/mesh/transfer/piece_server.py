@@ -65,6 +65,7 @@ class PieceServer:
         self._records = records
         self._ban = ban
         self._slots = UploadSlots[trio.Event](self._limits)
+        self._throttled_slots = UploadSlots[trio.Event](self._limits)
 
     def serve(self) -> None:
         """Register the request handlers."""
@@ -139,11 +140,12 @@ class PieceServer:
             return
         if await self._sender.refuse_if_not_uploading(call):
             return
-        if not self._slots.may_enter(call.peer):
+        slots = self._throttled_slots if self._sender.is_throttled(call.peer) else self._slots
+        if not slots.may_enter(call.peer):
             await call.refuse(BUSY, "too many uploads in progress")
             return
         try:
-            async with self._slot(call.peer):
+            async with self._slot(slots, call.peer):
                 with trio.fail_after(self._limits.send_timeout):
                     await self._send(call, source, wanted)
         except (PieceSourceStopped, FetchStopped, StoreError, OSError) as error:
@@ -152,23 +154,23 @@ class PieceServer:
             await call.refuse(BUSY, "upload timed out")
 
     @asynccontextmanager
-    async def _slot(self, peer: str) -> AsyncIterator[None]:
+    async def _slot(self, slots: UploadSlots[trio.Event], peer: str) -> AsyncIterator[None]:
         """Wait for an upload slot, and hold it during the block."""
         granted = trio.Event()
         try:
-            for waiter in self._slots.enter(peer, granted):
+            for waiter in slots.enter(peer, granted):
                 waiter.set()
             await granted.wait()
             yield
         finally:
-            for waiter in self._slots.leave(granted):
+            for waiter in slots.leave(granted):
                 waiter.set()
 
     async def _send(self, call: PeerRequest, source: PieceSource, wanted: GetPieces) -> None:
         await call.reply_stream(Pieces())
         for piece in range(wanted.first, wanted.first + wanted.count):
             data = source.read(piece)
-            await self._sender.rate_limiter.acquire(len(data))
+            await self._sender.rate_limiter_for(call.peer).acquire(len(data))
             await call.send(data)
             source.offer.sent(call.peer, piece, len(data), now=trio.current_time())
             if source.offer.distribution is not None:

@@ -17,6 +17,7 @@ from p2pmods.gomod.h1 import h1_text
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
+from p2pmods.mesh.upload_policy import UploadRateLimiter
 from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import (
     BUSY,
@@ -45,7 +46,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.mesh.upload_policy import UploadRateLimiter
     from p2pmods.protocol.transfer.limits import UploadLimits
 
 
@@ -141,6 +141,9 @@ class FileSender:
 
     `on_uploaded(peer, key, size, files)` is called before each chunk is sent, because a peer that disconnects keeps
     the bytes that it has received. It is called with `files` set to 1 when the file is complete.
+
+    If `vpn_rate_limiter` has a rate, uploads to teammates over a VPN are *throttled*: they use that limiter and have
+    their own limits on concurrency, so that they never hold up the LAN.
     """
 
     def __init__(
@@ -157,6 +160,7 @@ class FileSender:
         self.peer_files = peer_files
         self.policy = policy
         self.rate_limiter = rate_limiter
+        self.vpn_rate_limiter = UploadRateLimiter(None)
         self.on_uploaded = on_uploaded
         self.by_peer = ByteCounts()
         self._uploads: Counter[str] = Counter()  # the number of uploads in flight to each peer
@@ -174,6 +178,13 @@ class FileSender:
     def statistics(self) -> UploadStatistics:
         total = self.by_peer.total
         return UploadStatistics(total.files, total.bytes, self._uploads.total())
+
+    def is_throttled(self, peer: str) -> bool:
+        """Return whether uploads to `peer` have the rate for VPNs."""
+        return self.vpn_rate_limiter.rate is not None and self.policy.is_over_vpn(peer)
+
+    def rate_limiter_for(self, peer: str) -> UploadRateLimiter:
+        return self.vpn_rate_limiter if self.is_throttled(peer) else self.rate_limiter
 
     @contextmanager
     def busy(self) -> Iterator[None]:
@@ -261,10 +272,9 @@ class FileSender:
         """Call `send` to respond, unless the node is not uploading or has reached its limit of concurrent uploads."""
         if await self.refuse_if_not_uploading(call):
             return
-        if (
-            self._uploads.total() >= self._limits.max_files
-            or self._uploads[call.peer] >= self._limits.max_files_per_peer
-        ):
+        is_throttled = self.is_throttled(call.peer)
+        competing = sum(count for peer, count in self._uploads.items() if self.is_throttled(peer) == is_throttled)
+        if competing >= self._limits.max_files or self._uploads[call.peer] >= self._limits.max_files_per_peer:
             await call.refuse(BUSY, "too many uploads in progress")
             return
         self._uploads[call.peer] += 1
@@ -318,7 +328,7 @@ class FileSender:
         self.on_uploaded(call.peer, key, 0, 1)
 
     async def _send(self, call: PeerRequest, key: FileKey, chunk: bytes) -> None:
-        await self.rate_limiter.acquire(len(chunk))
+        await self.rate_limiter_for(call.peer).acquire(len(chunk))
         self.on_uploaded(call.peer, key, len(chunk), 0)
         await call.send(chunk)
         self.by_peer.add(call.peer, len(chunk), module=f"{call.message.path}@{call.message.version}")

@@ -36,6 +36,10 @@ WIRED: Final = 4  # on a wired network
 MAINS: Final = 8  # on mains power, not on battery
 LONG_UP: Final = 16  # on this network for at least an hour
 SERVES_LEAVES: Final = 32  # implements crowd mode, in which a director acts for its leaves
+# Why the node is not uploading. These are set only in a team.
+PAUSED: Final = 64
+METERED: Final = 128
+LOW_BATTERY: Final = 256
 
 _DOMAIN: Final = "node record"
 

@@ -145,6 +145,13 @@ class Roles:
         self.record = self._membership.set_own_record(endpoints, flags | SERVES_LEAVES, now=now)
         self._update_view(now)
 
+    def set_flags(self, flags: int, *, among: int, now: float) -> None:
+        """Set the record's `flags` and clear the other bits of `among`. None of them may affect the node's role."""
+        old = self.record.record.flags
+        if (new := old & ~among | flags) != old:
+            self._publish(new, now)
+            self._update_view(now)
+
     def on_connected(self, node: str, *, now: float, always_ask: bool = False) -> None:
         """Handle a link to a new peer, which may know other directors.
 

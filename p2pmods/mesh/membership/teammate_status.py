@@ -1,0 +1,89 @@
+"""Tracks which teammates are reached over a VPN, and which of them are not uploading.
+
+Only the machine with the tunnel can see that a link runs through it. To the office, that machine has a routed address
+like one on another floor. Each side therefore reports on its own end of the link.
+
+The reason why a node is not uploading is a flag in its record, which gossip takes to the nodes without a link to it.
+A leaf's record is not gossiped, so the report on a link repeats the flags.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.mesh.messages import LinkStatus
+from p2pmods.protocol.identity.records import LOW_BATTERY, METERED, PAUSED
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
+    from p2pmods.mesh.links.incoming_request import PeerRequest
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.membership.roles_driver import RoleDriver
+    from p2pmods.mesh.sharing_policy import SharingPolicy
+
+_REASONS: Final = {PAUSED: "paused", METERED: "metered connection", LOW_BATTERY: "low battery"}
+
+
+class TeammateStatus:
+    """Exchanges `LinkStatus` notices in a team. In the public swarm, it sends nothing and believes nothing."""
+
+    def __init__(
+        self, links: Links, roles: RoleDriver, policy: SharingPolicy, local_addresses: Callable[[], LocalAddresses]
+    ) -> None:
+        self._links = links
+        self._roles = roles
+        self._policy = policy
+        self._local_addresses = local_addresses
+        self._reported: dict[str, LinkStatus] = {}  # by linked node
+        links.on(LinkStatus, self._handle_notice)
+
+    def is_over_vpn(self, node: str) -> bool:
+        """Return whether the link to a teammate runs through a VPN at either end. Without a link, return False."""
+        reported = self._reported.get(node)
+        return self._has_tunnel_to(node) or (reported is not None and reported.is_over_vpn)
+
+    def _has_tunnel_to(self, node: str) -> bool:
+        return not self._policy.is_public and self._links.local_host(node) in self._local_addresses().vpn_addresses
+
+    def why_not_uploading(self, node: str) -> str | None:
+        """Return why a teammate says that it is not uploading, or None."""
+        flags = 0
+        if (reported := self._reported.get(node)) is not None:
+            flags = reported.flags
+        elif not self._policy.is_public and (signed := self._roles.machine.directors.get(node)) is not None:
+            flags = signed.record.flags
+        return next((reason for flag, reason in _REASONS.items() if flags & flag), None)
+
+    @property
+    def own_flags(self) -> int:
+        """The record flag that says why this node is not uploading, or 0."""
+        policy = self._policy
+        if policy.is_public or policy.is_uploading:
+            return 0
+        if policy.paused:
+            return PAUSED
+        return METERED if policy.is_metered else LOW_BATTERY
+
+    def publish(self) -> None:
+        """Tell the team that this node has started or stopped uploading."""
+        self._roles.machine.set_flags(self.own_flags, among=sum(_REASONS), now=trio.current_time())
+        self._roles.wake()
+        for node in self._links.linked():
+            self.report_to(node)
+
+    def report_to(self, node: str) -> None:
+        """Send this node's status over the existing link to `node`."""
+        if not self._policy.is_public:
+            self._links.notify_nowait(node, LinkStatus(self._has_tunnel_to(node), self.own_flags))
+
+    def on_unlinked(self, node: str) -> None:
+        self._reported.pop(node, None)
+
+    async def _handle_notice(self, call: PeerRequest) -> None:
+        if not self._policy.is_public and self._links.is_linked(call.peer):
+            self._reported[call.peer] = call.message
+        await trio.lowlevel.checkpoint()
