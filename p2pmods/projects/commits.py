@@ -1,4 +1,4 @@
-"""Reads a project's go.mod and go.sum files from the commits that `git fetch` has brought.
+"""Reads a repository's refs, and the go.mod and go.sum files in its commits.
 
 Anyone who can push to the remote wrote those files, so they are untrusted. Only plumbing commands are used, which run
 no hook and no filter and write nothing. All transports are disabled, so that a partial clone cannot fetch a missing
@@ -12,12 +12,13 @@ import os
 import posixpath
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.gocmd.project import read_bounded, uses_of
 from p2pmods.gomod.h1 import MAX_GO_SUM
+from p2pmods.projects.refs import Ref
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -25,7 +26,18 @@ if TYPE_CHECKING:
 
 MAX_OUTPUT: Final = 2 * MAX_GO_SUM  # bytes of all files that are read from one commit
 _MAX_POINTER_SIZE: Final = 4096  # bytes in a file that names a Git directory
-_DEFAULT_BRANCHES: Final = ("HEAD", "main", "master")  # A remote that was not cloned has no HEAD.
+_REF_FIELDS: Final = ("refname", "objectname", "creatordate:unix", "authoremail", "HEAD", "upstream", "worktreepath")
+_MODULE_FILES: Final = (
+    ":(glob)**/*.mod",
+    ":(glob)**/*.sum",
+    ":(glob)**/go.work",
+    ":(glob)**/vendor/modules.txt",
+    ":(glob,exclude)**/testdata/**",
+)
+_EMPTY_TREES: Final = {  # by the length of an object's ID: SHA-1 and SHA-256
+    40: "4b825dc642cb6eb9a060e54bf8d69288fbee4904",
+    64: "6ef19b41225c5369f1c104d45d8d85efa9b057b53b14b4b9b939dd74decc5321",
+}
 _SAFE_ENVIRON: Final = {
     "GIT_ALLOW_PROTOCOL": "none",  # This overrides the repository's own settings.
     "GIT_NO_LAZY_FETCH": "1",
@@ -57,9 +69,13 @@ class Repository:
         return list(filter(os.path.exists, [self.git_dir / "rebase-merge", self.git_dir / "rebase-apply"]))
 
     def watched_files(self, refs: Iterable[str]) -> list[Path]:
-        """Return the files of which one changes when the current branch, its upstream or one of `refs` does."""
-        shared = ("config", "packed-refs", "reftable/tables.list", *refs)
-        own = ("HEAD", "reftable/tables.list")
+        """Return the files and directories of which one changes after a fetch, a commit or a change of branch.
+
+        Git renames a new ref into place, which changes its directory. Those of `refs` are watched for a push too.
+        """
+        directories = ("refs/heads", "refs/tags", *map(posixpath.dirname, refs))
+        shared = ("config", "packed-refs", "reftable/tables.list", *directories)
+        own = ("HEAD", "FETCH_HEAD", "reftable/tables.list")
         return list({*(self.common_dir / name for name in shared), *(self.git_dir / name for name in own)})
 
 
@@ -67,6 +83,18 @@ def _read_pointer(file: Path) -> str:
     with suppress(UserError):
         return os.fsdecode(read_bounded(file, _MAX_POINTER_SIZE)).strip().replace("\0", "")
     return ""
+
+
+class TrackedModule(NamedTuple):
+    """The IDs of a committed go.mod or go.work, and of its go.sum, or "" if it needs no modules from there."""
+
+    directory: str
+    mod_blob: str
+    sum_blob: str
+
+    @property
+    def blobs(self) -> list[str]:
+        return list(filter(None, [self.mod_blob, self.sum_blob]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,31 +105,40 @@ class CommitReader:
     environ: Mapping[str, str]
     timeout: float
 
-    async def fetched_commits(self) -> tuple[list[str], list[str]]:
-        """Return the fetched tips of the current branch and the default branch, and the refs that determine them."""
-        own, remote = await self._upstream()
-        defaults = [f"refs/remotes/{remote}/{name}" for name in _DEFAULT_BRANCHES]
-        rows = await self._refs("%(refname) %(objectname) %(symref)", *own, *defaults)
-        tips = {row[0]: row[1] for row in rows}
-        followed = [*own, *[name for name in defaults if name in tips][:1]]
-        targets = [row[2] for row in rows if row[2]]
-        return list(dict.fromkeys(tips[name] for name in followed if name in tips)), [*own, *defaults, *targets]
+    async def refs(self) -> list[Ref]:
+        """Return all branches and tags. Of two names that differ in a number, the higher one comes first."""
+        fields = "%00".join(f"%({name})" for name in _REF_FIELDS)
+        places = "refs/heads", "refs/remotes", "refs/tags"
+        output = await self._git("for-each-ref", f"--format={fields}", "--sort=-version:refname", "--", *places)
+        rows = [row for line in os.fsdecode(output).split("\n") if len(row := line.split("\0")) == len(_REF_FIELDS)]
+        return [
+            Ref(name, target, int(at[:20]) if at.isdecimal() else 0, author, head == "*", upstream, worktree)
+            for name, target, at, author, head, upstream, worktree in rows
+        ]
 
-    async def _upstream(self) -> tuple[list[str], str]:
-        """Return the remote-tracking ref of the current branch, if it can have one, and the name of its remote."""
-        try:
-            branch = os.fsdecode(await self._git("symbolic-ref", "--quiet", "HEAD")).strip()
-        except UserError:  # HEAD is detached. If the repository is broken, the next command fails too.
-            return [], "origin"
-        for name, upstream, remote in await self._refs("%(refname) %(upstream) %(upstream:remotename)", branch):
-            if name == branch and upstream.startswith("refs/remotes/"):
-                return [upstream], remote
-        return [f"refs/remotes/origin/{branch.removeprefix('refs/heads/')}"], "origin"
+    async def tracked_modules(self, commit: str) -> list[TrackedModule]:
+        """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
+        empty_tree = _EMPTY_TREES.get(len(commit), "")
+        output = await self._git("diff-tree", "-r", "-z", empty_tree, commit, "--", *_MODULE_FILES)
+        fields = os.fsdecode(output).split("\0")
+        changes = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
+        blobs = {path: blob for (_, mode, _, blob, _), path in changes if mode.startswith("100")}
+        modules = []
+        for path, blob in blobs.items():
+            directory, name = posixpath.split(path)
+            sum_blob = blobs.get(f"{path.removesuffix('.mod')}.sum", "")
+            if name in ("go.mod", "go.work"):
+                is_vendored = _join(directory, "vendor/modules.txt") in blobs
+                modules.append(TrackedModule(directory, blob, "" if is_vendored else sum_blob))
+            elif name.endswith(".mod") and sum_blob:
+                modules.append(TrackedModule(directory, blob, sum_blob))
+        return modules
 
-    async def _refs(self, fields: str, *names: str) -> list[list[str]]:
-        """Return three `fields` of each ref. The name of a ref cannot contain a space."""
-        output = os.fsdecode(await self._git("for-each-ref", f"--format={fields}", "--", *names))
-        return [row for line in output.split("\n") if len(row := line.split(" ")) == 3]
+    async def present_blobs(self, blobs: Iterable[str]) -> set[str]:
+        """Return those of `blobs` that the repository has. A partial clone lacks those it never checked out."""
+        request = "".join(f"{blob}\n" for blob in blobs).encode()
+        flags = "--objects", "--missing=allow-any", "--ignore-missing", "--stdin"
+        return set(os.fsdecode(await self._git("rev-list", *flags, stdin=request)).split())
 
     async def go_files(self, commit: str, modules: Sequence[str], root: str | None) -> dict[str, bytes]:
         """Return the go.mod, go.work and go.sum files of a project in `commit`, by their paths in the repository.
@@ -117,13 +154,19 @@ class CommitReader:
     async def _read(self, commit: str, directories: Iterable[str], names: Sequence[str]) -> dict[str, bytes]:
         paths = [_join(directory, name) for directory in dict.fromkeys(directories) for name in names]
         paths = [path for path in paths if path.isprintable() and not path.startswith(("/", "../"))]
-        request = b"".join(os.fsencode(f"{commit}:{path}\n") for path in paths)
-        output, found = io.BytesIO(await self._git("cat-file", "--batch", stdin=request)), dict[str, bytes]()
-        for path in paths:
+        found = await self.objects([f"{commit}:{path}" for path in paths])
+        return {name.partition(":")[2]: content for name, content in found.items()}
+
+    async def objects(self, names: Sequence[str]) -> dict[str, bytes]:
+        """Return the contents of those of the objects `names` that are files."""
+        request = b"".join(os.fsencode(f"{name}\n") for name in names)
+        output = io.BytesIO(await self._git("cat-file", "--batch", stdin=request))
+        found: dict[str, bytes] = {}
+        for name in names:
             _, kind, size = [b"", b"", *output.readline().split()][-3:]
             if size.isdigit():  # Otherwise the line ends in "missing".
                 content = output.read(int(size) + 1)[:-1]
-                found |= {path: content} if kind == b"blob" else {}
+                found |= {name: content} if kind == b"blob" else {}
         return found
 
     async def _git(self, *arguments: str, stdin: bytes = b"") -> bytes:

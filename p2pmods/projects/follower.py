@@ -21,13 +21,12 @@ import trio
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.errors import MalformedData, UserError
-from p2pmods.gocmd.project import find_go_files, load_go_sum, used_directories, without_replaced
+from p2pmods.gocmd.project import find_go_files, used_directories
 from p2pmods.gomod.h1 import GoSum
-from p2pmods.gomod.modfile import parse_go_mod
-from p2pmods.projects.commits import CommitReader, Repository
+from p2pmods.projects.commits import Repository
 from p2pmods.projects.registry import Needs
-from p2pmods.projects.required_files import installed_go, required_files, toolchain_for
-from p2pmods.protocol.replication.needs import MAX_NEEDS
+from p2pmods.projects.repository_needs import Checkout, RepositoryNeeds
+from p2pmods.projects.required_files import installed_go, required_files
 from p2pmods.system.file_watch import change_stamp
 
 if TYPE_CHECKING:
@@ -36,7 +35,6 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.toolchain_selection import LocalGo
     from p2pmods.projects.limits import ProjectLimits
     from p2pmods.projects.registry import KnownProject, Projects
-    from p2pmods.protocol.replication.needs import Need
 
 T = TypeVar("T")
 
@@ -50,10 +48,12 @@ log = structlog.get_logger()
 class _Watch:
     """The `files` that a project's needs were read from, and their `stamps`, or None if they may have changed.
 
-    `toolchain` is the GOTOOLCHAIN that was used. The project is read again at `retry_at` even if nothing changes.
+    `toolchain` is the GOTOOLCHAIN that was used, and `withheld` is `Projects.withheld` at the time. The project is
+    read again at `retry_at` even if nothing changes.
     """
 
     toolchain: str
+    withheld: frozenset[str]
     files: list[Path] = field(default_factory=list)
     stamps: list[tuple[int, ...] | None] | None = None
     retry_at: float = math.inf
@@ -76,6 +76,7 @@ class Follower:
         self._projects = projects
         self._environ = environ
         self._limits = limits
+        self._repositories = RepositoryNeeds(projects, environ, limits)
         self._watches: dict[str, _Watch] = {}
         self._threads = trio.CapacityLimiter(16)
         # The directories that a thread is reading. It may never return if the directory is on a network disk.
@@ -123,6 +124,7 @@ class Follower:
         return (
             watch is None
             or watch.toolchain != project.settings.toolchain
+            or watch.withheld != self._projects.withheld
             or now >= watch.retry_at
             or watch.stamps != list(map(change_stamp, watch.files))
         )
@@ -131,7 +133,7 @@ class Follower:
         started, environ = time.time_ns(), dict(self._environ)
         if project.settings.toolchain:
             environ["GOTOOLCHAIN"] = project.settings.toolchain
-        watch = self._watches[project.directory] = _Watch(project.settings.toolchain)
+        watch = self._watches[project.directory] = _Watch(project.settings.toolchain, self._projects.withheld)
         problems: list[UserError] = []
         read_tree = partial(_read_tree, Path(project.directory), environ, local_go, watch, problems)
         tree = await self._in_thread(partial(self._in_directory, project, read_tree))
@@ -139,9 +141,9 @@ class Follower:
             self._projects.missing.add(project.directory)
         else:
             self._projects.missing.discard(project.directory)
-            await trio.to_thread.run_sync(self._projects.update, project.directory, tree.needs, None)
-            fetched = await self._read_commits(project, tree, environ, local_go, watch, problems)
-            await trio.to_thread.run_sync(self._projects.update, project.directory, None, fetched)
+            await trio.to_thread.run_sync(self._projects.update, project.directory, tree.needs)
+            checkout = Checkout(tree.root, tree.modules, tree.is_vendored, environ, local_go)
+            watch.files += await self._repositories.update(project, checkout, problems)
         if problems:
             log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
             watch.retry_at = trio.current_time() + self._limits.reread_interval
@@ -150,40 +152,6 @@ class Follower:
         recent = range(started - _TIME_RESOLUTION, time.time_ns() + _TIME_RESOLUTION)
         if not any(stamp[-1] in recent or stamp[-2] in recent for stamp in stamps or () if stamp):
             watch.stamps = stamps  # Otherwise a file may have changed after it was read.
-
-    async def _read_commits(
-        self,
-        project: KnownProject,
-        tree: _Tree,
-        environ: Mapping[str, str],
-        local_go: Callable[[], LocalGo],
-        watch: _Watch,
-        problems: list[UserError],
-    ) -> tuple[Need, ...] | None:
-        """Return the needs of the fetched commits, plus the earlier ones if any commit could not be read."""
-        fetched: dict[Need, None] = {}
-        problems_before = len(problems)
-        for repository, modules in tree.modules.items():
-            reader, top = CommitReader(repository, self._environ, self._limits.read_timeout), repository.top
-            root = tree.root.relative_to(top).as_posix() if tree.root.is_relative_to(top) else None
-            commits, refs = list[str](), list[str]()
-            try:
-                commits, refs = await reader.fetched_commits()
-            except UserError as error:
-                problems.append(error)
-            watch.files += repository.watched_files(refs)
-            for commit in commits:
-                try:
-                    files = await reader.go_files(
-                        commit, [path.relative_to(top).as_posix() for path in modules], root
-                    )
-                    needs = await trio.to_thread.run_sync(_needs_in, files, tree.is_vendored, environ, local_go)
-                    fetched |= dict.fromkeys(needs.listed)
-                except UserError as error:
-                    problems.append(error)
-        if len(problems) > problems_before:
-            fetched |= dict.fromkeys(project.fetched)
-        return tuple(fetched) if len(fetched) <= MAX_NEEDS else None
 
     def _in_directory(self, project: KnownProject, read: Callable[[], T]) -> T:
         self._busy.add(project.directory)
@@ -233,18 +201,3 @@ def _read_tree(
     except (OSError, ValueError, MalformedData) as error:  # A go.work can name any path.
         problems.append(UserError(f"cannot read {directory}: {error}"))
     return tree
-
-
-def _needs_in(
-    files: Mapping[str, bytes], is_vendored: bool, environ: Mapping[str, str], local_go: Callable[[], LocalGo]
-) -> Needs:
-    """Return the needs of a commit, given the result of `CommitReader.go_files`. Raises UserError."""
-    try:
-        parsed = {name: parse_go_mod(data, is_main=True) for name, data in files.items() if not name.endswith(".sum")}
-    except MalformedData as error:
-        raise UserError(str(error)) from error
-    mods = [mod for name, mod in parsed.items() if name.endswith("go.mod")]
-    work = next((mod for name, mod in parsed.items() if name.endswith("go.work")), None)
-    lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum") and not is_vendored)
-    sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
-    return Needs.of(sums, toolchain=toolchain_for(work, mods, environ, local_go())[1])

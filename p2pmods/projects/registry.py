@@ -85,7 +85,8 @@ class KnownProject:
     """A project, with the `settings` of the command that last used it, at the Unix time `at`.
 
     `listed` and `build` are the `Needs` of its working tree, and `fetched` those of the commits that Git has fetched.
-    `id` is all that teammates learn about its identity.
+    `rest` are those of its repository's other modules, branches and tags, which have a lower priority than its own
+    `needs`. `id` is all that teammates learn about its identity.
     """
 
     directory: str
@@ -94,6 +95,7 @@ class KnownProject:
     listed: tuple[Need, ...] = ()
     build: tuple[Need, ...] = ()
     fetched: tuple[Need, ...] = ()
+    rest: tuple[Need, ...] = field(default=(), kw_only=True)
     is_added: bool = False  # by `p2pmods projects add`, so it does not expire
     is_local: bool = False  # it is not announced to teammates
     real_path: str = ""
@@ -113,12 +115,14 @@ class Projects:
     """The known projects. All methods are thread-safe, and may block to read or write the file.
 
     `version` changes whenever the files to keep may have changed. `missing` has the directories that were not found
-    when they were last checked.
+    when they were last checked. Once the list has been read, `withheld` has the real paths of the local and the
+    removed projects, of which teammates must learn nothing.
     """
 
     def __init__(self, data: Path, clock: Callable[[], float], limits: ProjectLimits) -> None:
         self.version = 0
         self.missing: set[str] = set()
+        self.withheld: frozenset[str] = frozenset()
         self.platforms: frozenset[str] = frozenset()  # those that teammates use, as GOOS-GOARCH
         self.is_followed = False  # whether a Follower reads the projects' files
         # Called in a worker thread with a project's module versions whenever they have changed.
@@ -137,6 +141,7 @@ class Projects:
             with self._lock:
                 if self._loaded is None:
                     projects, self._removed = _read(self._file)
+                    self.withheld = self._find_withheld(projects)
                     self._loaded = {project.directory: project for project in projects}
         return self._loaded
 
@@ -192,14 +197,45 @@ class Projects:
             self._save(must_save=True)
         return bool(same)
 
-    def update(self, directory: str, needs: Needs | None, fetched: tuple[Need, ...] | None) -> None:
-        """Replace the needs of a known project's working tree or fetched commits. None keeps the present ones."""
+    def update(self, directory: str, needs: Needs | None) -> None:
+        """Replace the needs of a known project's working tree. None keeps the present ones."""
+        self._change(directory, lambda old: self._with_needs(old, needs))
+
+    def update_commits(self, directory: str, fetched: tuple[Need, ...], rest: tuple[Need, ...]) -> None:
+        """Replace the needs that a known project has because of its repository."""
+
+        def change(old: KnownProject) -> KnownProject:
+            is_same = (old.fetched, old.rest) == (fetched, rest)
+            return old if is_same else replace(old, fetched=self.share(fetched), rest=self.share(rest))
+
+        self._change(directory, change)
+
+    def _change(self, directory: str, change: Callable[[KnownProject], KnownProject]) -> None:
         with self._lock:
-            if (old := self._projects.get(directory)) is not None:
-                new = self._with_needs(old, needs, fetched)
-                if new != old:
-                    self._loaded = {**self._projects, directory: new}
-                    self._commit(old, new)
+            if (old := self._projects.get(directory)) is not None and (new := change(old)) != old:
+                self._loaded = {**self._projects, directory: new}
+                self._commit(old, new)
+
+    def share(self, needs: tuple[Need, ...]) -> tuple[Need, ...]:
+        """Return a tuple that equals `needs`, and that shares its memory with the needs of the known projects."""
+        projects = self._projects.values()
+        lists = {id(some): some for item in projects for some in (item.listed, item.fetched, item.rest)}
+        if (same := next((some for some in lists.values() if some == needs), None)) is not None:
+            return same
+        known = {need: need for need in chain(*lists.values())}
+        return tuple(known.get(need, need) for need in needs)
+
+    def is_withheld(self, directory: str) -> bool:
+        """Return whether the innermost project around the real path `directory` is local or has been removed."""
+        names = self._names
+        path = Path(os.path.normcase(directory))
+        for name in map(str, (path, *path.parents)):
+            if name in self.withheld or name in names:
+                return name in self.withheld
+        return False
+
+    def _find_withheld(self, projects: Iterable[KnownProject]) -> frozenset[str]:
+        return frozenset([*self._removed, *(project.real_path for project in projects if project.is_local)])
 
     def set_platforms(self, platforms: frozenset[str]) -> None:
         if platforms != self.platforms:
@@ -216,7 +252,7 @@ class Projects:
     ) -> None:
         settings = replace(settings, private=tuple(replace(lists, goproxy="") for lists in settings.private))
         old, now = self._projects.get(project.directory), self._clock()
-        new = replace(self._with_needs(project, needs, None), settings=settings, at=now)
+        new = replace(self._with_needs(project, needs), settings=settings, at=now)
         others = [other for other in self.all() if other.directory != new.directory]
         kept = sorted(others, key=lambda other: not other.is_added)[: self._limits.max_projects - 1]
         names = {other.directory for other in kept}
@@ -228,17 +264,12 @@ class Projects:
         elif abs(now - self._saved_at) > _SAVE_INTERVAL:
             self._save()
 
-    def _with_needs(
-        self, project: KnownProject, needs: Needs | None, fetched: tuple[Need, ...] | None
-    ) -> KnownProject:
-        """Return `project` with new needs, which share their memory with those of the other projects."""
-        old = project.listed, project.build, project.fetched
-        new = (*(needs or old[:2]), project.fetched if fetched is None else fetched)
-        if new == old:
+    def _with_needs(self, project: KnownProject, needs: Needs | None) -> KnownProject:
+        if needs is None or needs == (project.listed, project.build):
             return project
-        known = {need: need for other in self._projects.values() for need in chain(other.listed, other.fetched)}
-        listed, build, fetched = (tuple(known.setdefault(need, need) for need in some) for some in new)
-        return replace(project, listed=listed, build=build, fetched=fetched)
+        listed = self.share(needs.listed)
+        known = {need: need for need in listed}
+        return replace(project, listed=listed, build=tuple(known.get(need, need) for need in needs.build))
 
     def _commit(self, old: KnownProject | None, new: KnownProject, *, must_save: bool = False) -> None:
         self.version += 1
@@ -247,6 +278,7 @@ class Projects:
             self.on_changed(need.key.module for need in new.build if need.is_zip)
 
     def _save(self, *, must_save: bool = False) -> None:
+        self.withheld = self._find_withheld(self._projects.values())
         self._saved_at = self._clock()
         try:
             write_private_json(self._file, _to_json(self._projects.values(), self._removed))
@@ -273,6 +305,7 @@ def _is_in_module_cache(directory: str) -> bool:
 
 def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, Any]:
     numbers: dict[Need, int] = {}
+    rests: dict[tuple[Need, ...], int] = {}  # The projects in one repository have the same one.
     encoded = [
         {
             "directory": project.directory,
@@ -284,10 +317,12 @@ def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, 
             "private": [[lists.to_json(), lists.is_explicit] for lists in project.settings.private],
             "toolchain": project.settings.toolchain,
             **{name: encode_numbers(getattr(project, name), numbers) for name in _NEED_LISTS},
+            "rest": rests.setdefault(project.rest, len(rests)),
         }
         for project in projects
     ]
-    return {"projects": encoded, "needs": encode_needs(numbers), "removed": removed}
+    encoded_rests = [encode_numbers(rest, numbers) for rest in rests]
+    return {"projects": encoded, "rests": encoded_rests, "needs": encode_needs(numbers), "removed": removed}
 
 
 def _read(file: Path) -> tuple[list[KnownProject], list[str]]:
@@ -305,6 +340,7 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
     if isinstance(saved, list):
         return list(map(_parse_first_format, saved)), []
     needs = list(map(parse_need, saved["needs"]))
+    rests = [decode_numbers(text, needs) for text in saved.get("rests", ())]
 
     def parse_project(item: Any) -> KnownProject:
         private = (replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in item["private"])
@@ -320,6 +356,7 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
             bool(item["local"]),
             str(item["real_path"]),
             bytes.fromhex(item["id"]).ljust(_ID_SIZE)[:_ID_SIZE],
+            rest=rests[item["rest"]] if "rest" in item else (),
         )
 
     return list(map(parse_project, saved["projects"])), list(map(str, saved["removed"]))

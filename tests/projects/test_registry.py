@@ -95,7 +95,8 @@ def test_directory_in_a_module_cache_is_no_project(machine):
 def test_everything_survives_a_restart_except_the_proxy_that_may_have_a_password(machine):
     private = PrivateLists(*[Patterns("corp.example")] * 3, is_explicit=True, goproxy="https://me:secret@proxy")
     machine.projects.add(machine.path("shop"), BuildSettings((private,), "go1.30.0"), NEEDS, is_local=True)
-    machine.projects.update(machine.path("shop"), None, (Need("example.org/new@v1.0.0.mod"),))
+    fetched, rest = Need("example.org/new@v1.0.0.mod"), Need("example.org/old@v1.0.0.mod")
+    machine.projects.update_commits(machine.path("shop"), (fetched,), (rest,))
     before = machine.projects.all()
     assert machine.restart().all() == before
     assert "secret" not in (machine.home / FILE_NAME).read_text()
