@@ -373,7 +373,7 @@ def _discovery(report: StatusReport) -> Iterator[Finding]:
         text = f"cannot discover peers with mDNS: {Problem.parse(problem).text}"
         advice = f"allow UDP port 5353, or connect with `{suggest('config set peers HOST')}`"
         yield _connection_failure("mDNS", Problem(text, advice))
-    if health.get("vpn") == "alone":
+    if health.get("vpn") == "alone" and not teams(report["swarms"]):
         advice = f"to share over the VPN, run `{suggest('config set peer_listen VPN_ADDRESS:3071')}`"
         yield failed("VPN", "the only network is a VPN, which is not used for peers by default", advice)
 

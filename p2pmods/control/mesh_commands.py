@@ -52,7 +52,10 @@ class MeshCommands:
         if mesh is None:
             problem = self.problem or Problem("")
             return {"state": "off", "problem": str(problem) or None, "cause": problem.text, "code": problem.code}
-        return {**mesh_report(mesh), "seed": self._seed()}
+        report: MeshReport = {**mesh_report(mesh), "seed": self._seed()}
+        if mesh.policy.is_uploading and all(other.is_cut_off_by_vpn for other in self._meshes()):
+            report["reluctance"] = "only teammates are served over a VPN"
+        return report
 
     def peers(self) -> PeersReport:
         """Return `mesh` and `peers` of `peers --json`, which describe the node's first mesh."""
@@ -86,7 +89,7 @@ class MeshCommands:
     def count_team_or_lan_peers(self) -> int:
         """Return the number of team or LAN peers that are online."""
         meshes = self._meshes()
-        nodes = {node for mesh in meshes for node in mesh.lookups.online}
+        nodes = {node for mesh in meshes for node in mesh.connected()}
         return len(self.team_or_lan_peers(nodes))
 
     def _seed(self) -> SeedReport | None:

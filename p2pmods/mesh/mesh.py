@@ -195,8 +195,18 @@ class Mesh:
                 self.records.learn(open_record(raw))
 
     def connected(self) -> frozenset[str]:
-        """Return the linked nodes, plus the known directors that discovery skips because there are enough links."""
-        return self.links.linked().union(filter(self._coordinator.needs_no_dial, self.lookups.other_directors))
+        """Return the peers that every report calls online: the linked nodes, and the directors that are alive."""
+        return self.links.linked() | self.roles.machine.live_directors()
+
+    def suppliers(self) -> frozenset[str]:
+        """Return the online peers, except the teammates that say that they are not uploading."""
+        return frozenset(node for node in self.connected() if self.teammates.why_not_uploading(node) is None)
+
+    @property
+    def is_cut_off_by_vpn(self) -> bool:
+        """Whether the node has links, but all of them run over a VPN that this swarm does not upload over."""
+        local_hosts = {self.links.local_host(node) for node in self.links.linked()}
+        return bool(local_hosts) and local_hosts <= self.policy.vpn_addresses
 
     @property
     def has_mdns(self) -> bool:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.problems import Code
+from p2pmods.protocol.membership.table import MemberState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -17,14 +18,12 @@ if TYPE_CHECKING:
     from p2pmods.reports.mesh import MeshReport, PeerReport, PeerSummary, SwarmReport, UnreachedPeer
     from p2pmods.store.types import FileTraffic
 
-_OFFLINE_STATES: Final = ("dead", "left")
-
 
 def peer_reports(mesh: Mesh) -> list[PeerReport]:
-    """Return a report for each linked peer and each other director."""
+    """Return a report for each peer that is online."""
     links = {peer.node_id: peer for peer in mesh.links.statistics().peers}
-    members = mesh.members.machine.members()
-    nodes = (links.keys() | members.keys()) - {mesh.node_id}
+    members = mesh.roles.machine.directors
+    nodes = mesh.connected()
     names = mesh.context.names.display_names(nodes)
     return [_peer_report(mesh, node, names.get(node), links.get(node), members.get(node)) for node in sorted(nodes)]
 
@@ -39,6 +38,7 @@ def peer_summary(peer: PeerReport) -> PeerSummary:
         "state": peer["state"],
         "swarm": peer["swarm"],
         "rtt_ms": peer["rtt_ms"],
+        "not_uploading": peer["not_uploading"],
     }
     if "swarms" in peer:
         summary["swarms"], summary["teammate"] = peer["swarms"], peer["teammate"]
@@ -61,8 +61,7 @@ def merged_peer_reports(meshes: Iterable[Mesh]) -> list[PeerReport]:
 def _merge(entries: list[tuple[PeerReport, bool]]) -> PeerReport:
     """Merge the reports on one machine. Each is paired with whether it comes from a team."""
     reports = [peer for peer, _ in entries]
-    current = [(peer, is_team) for peer, is_team in entries if peer["state"] not in _OFFLINE_STATES] or entries
-    best, _ = max(current, key=lambda entry: (entry[0]["linked"], entry[1]))
+    best, _ = max(entries, key=lambda entry: (entry[0]["linked"], entry[1]))
     return {
         **best,
         "name": next(filter(None, (peer["name"] for peer in (best, *reports))), None),
@@ -70,8 +69,9 @@ def _merge(entries: list[tuple[PeerReport, bool]]) -> PeerReport:
         "received": _total([peer["received"] for peer in reports]),
         "giving": next(filter(None, (peer["giving"] for peer in (best, *reports))), None),
         "receiving": next(filter(None, (peer["receiving"] for peer in (best, *reports))), None),
-        "swarms": list(dict.fromkeys(peer["swarm"] for peer, _ in current)),
-        "teammate": any(is_team for _, is_team in current),
+        "swarms": list(dict.fromkeys(peer["swarm"] for peer in reports)),
+        "teammate": any(is_team for _, is_team in entries),
+        "not_uploading": next(filter(None, (peer["not_uploading"] for peer in reports)), None),
     }
 
 
@@ -96,7 +96,15 @@ def swarm_report(name: str, mesh: Mesh | None, *, is_team: bool, patterns: str) 
     return {
         **report,
         "members": len(nodes),
-        "nodes": [{"node_id": node, "name": names.get(node), "address": _host(mesh, node)} for node in nodes],
+        "nodes": [
+            {
+                "node_id": node,
+                "name": names.get(node),
+                "address": _host(mesh, node),
+                "not_uploading": mesh.teammates.why_not_uploading(node),
+            }
+            for node in nodes
+        ],
         "address": mesh.address,
         "role": _role(mesh),
         "crowded": mesh.roles.machine.view.is_crowded,
@@ -131,6 +139,7 @@ def _peer_report(
         "swarm": mesh.swarm.name,
         "rtt_ms": None if link is None or link.round_trip is None else round(link.round_trip * 1e3, 2),
         "linked": link is not None,
+        "not_uploading": mesh.teammates.why_not_uploading(node),
         "given": traffic_report(mesh.sender.by_peer.for_peer(node)),
         "received": traffic_report(
             mesh.receiver.by_peer.for_peer(node) + mesh.lookups.metadata_by_peer.for_peer(node)
@@ -148,10 +157,11 @@ def _address(link: PeerStatistics | None, record: SignedRecord | None) -> str | 
 
 
 def _state(mesh: Mesh, node: str) -> str:
+    """Return how this node knows that `node` is online. Only a director keeps its table of members up to date."""
+    if not mesh.records.is_director:
+        return "linked" if mesh.links.is_linked(node) else "alive"
     state = mesh.members.machine.member_state(node)
-    if state is not None:
-        return state.name.lower()
-    return "leaf" if mesh.records.is_director else "linked"
+    return state.name.lower() if state in (MemberState.ALIVE, MemberState.SUSPECT) else "leaf"
 
 
 def mesh_report(mesh: Mesh) -> MeshReport:

@@ -106,7 +106,7 @@ class Replicator:
 
     def _state(self) -> object:
         teams = [
-            (team, team.catalogs.members, team.mesh.lookups.online, self._role(team.name)) for team in self._teams()
+            (team, team.catalogs.members, team.mesh.suppliers(), self._role(team.name)) for team in self._teams()
         ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
         local = planner.projects.version, planner.inventory.version, planner.privacy.state, self._private_changes
@@ -144,7 +144,7 @@ class Replicator:
             role=self._role(team.name),
             members=catalogs.members,
             sets=catalogs.sets,
-            online=mesh.lookups.online,
+            online=mesh.suppliers(),
             is_team_module=mesh.policy.is_team_module,
         )
 

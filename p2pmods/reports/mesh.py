@@ -15,12 +15,13 @@ class PeerSummary(TypedDict):
     name: NotRequired[str | None]
     version: NotRequired[str | None]
     address: str | None
-    state: str  # "alive", "suspect", "dead", "left", "leaf" or "linked"
+    state: str  # "alive", "suspect", "leaf" or "linked"; an older node also lists "dead" and "left" peers
     swarm: str
     rtt_ms: float | None  # None without a link
+    not_uploading: NotRequired[str | None]  # why a teammate says that it is not uploading
 
     # Only the lists that cover all swarms have these.
-    swarms: NotRequired[list[str]]  # the swarms in which the peer is online; if there is none, those that know it
+    swarms: NotRequired[list[str]]  # the swarms in which the peer is online
     teammate: NotRequired[bool]  # whether one of those swarms is a team
 
 
@@ -82,6 +83,7 @@ class SwarmMember(TypedDict):
     node_id: str
     name: str | None
     address: str | None
+    not_uploading: NotRequired[str | None]
 
 
 class SwarmReport(RosterReport):

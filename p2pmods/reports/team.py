@@ -11,6 +11,7 @@ class TeamMember(TypedDict):
     role: str  # "administrator" or "member"
     is_self: bool
     is_online: bool
+    not_uploading: NotRequired[str | None]  # why an online teammate says that it is not uploading
     has_left: bool  # only an administrator is listed after it has left
     last_seen: float | None  # None if this node has never been connected to it
     version: str | None

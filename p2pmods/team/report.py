@@ -55,12 +55,14 @@ class TeamView:
     def _member(self, node: str, *, is_online: bool) -> TeamMember:
         seen, is_self = self.roster.members.get(node), node == self.node_id
         version = None if self.mesh is None else self.mesh.context.names.version(node)
+        is_teammate = is_online and not is_self
         member: TeamMember = {
             "node_id": node,
             "name": self.names.get(node) or (seen and seen.name) or None,
             "role": "member",
             "is_self": is_self,
             "is_online": is_online,
+            "not_uploading": self.mesh.teammates.why_not_uploading(node) if self.mesh and is_teammate else None,
             "has_left": False,
             "last_seen": time.time() if is_online or is_self else None if seen is None else seen.last_seen,
             "version": installed_version() if is_self else version,

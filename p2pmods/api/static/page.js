@@ -86,6 +86,7 @@ const names = new Map(); // node ID -> machine name
 const rate = (name) => rates.get(name) ?? 0;
 const peerName = (node) => names.get(node) ?? node.slice(0, 8);
 const isOnline = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.state);
+const stateText = (state, { not_uploading }) => (not_uploading ? `${state}, not uploading (${not_uploading})` : state);
 const teams = () => live.swarms.filter((swarm) => swarm.team);
 const NO_PACKAGES = { given: { packages: 0, bytes: 0 }, received: { packages: 0, bytes: 0 } };
 const packageTraffic = (peer) => live.compiled.peers[peer.node_id] ?? NO_PACKAGES;
@@ -611,9 +612,10 @@ function table(head, rows, none) {
 
 /** Render a team's members, its policy and its open invites. */
 function teamSection({ name, members, invites, membership }) {
-  const seen = ({ is_self, is_online, has_left, last_seen }) => {
+  const seen = (member) => {
+    const { is_self, is_online, has_left, last_seen } = member;
     if (is_self || has_left) return is_self ? "this machine" : "has left";
-    return is_online ? "online" : last_seen ? ago(last_seen) : "never";
+    return is_online ? stateText("online", member) : last_seen ? ago(last_seen) : "never";
   };
   const rows = members.map((member) => [
     member.name ?? "–",
@@ -653,7 +655,7 @@ const PANELS = {
     const rows = peers.map((peer) => [
       peerName(peer.node_id),
       peer.swarms.map((name) => (name === "public" ? name : `team ${name}`)).join(", "),
-      PEER_STATES[peer.state] ?? peer.state,
+      stateText(PEER_STATES[peer.state] ?? peer.state, peer),
       peer.address,
       peer.rtt_ms == null ? "" : `${peer.rtt_ms.toFixed(1)} ms`,
       traffic(peer, "received"),

@@ -19,6 +19,7 @@ from p2pmods.cli.report.mesh import (
     mesh_rows,
     peer_name,
     resume_hint,
+    state_text,
     swarms_of,
 )
 from p2pmods.cli.service.activation import start_hint
@@ -128,7 +129,7 @@ def _peer_row(
     packages = () if compiled is None else (("sent", compiled["given"]), ("received", compiled["received"]))
     return (
         peer_name(peer),
-        _STATES.get(peer["state"], printable(peer["state"])),
+        state_text(_STATES.get(peer["state"], printable(peer["state"])), peer),
         ", ".join(name if name == PUBLIC else f"team {printable(name)}" for name in swarms),
         printable(peer["address"] or "-"),
         "-" if peer["rtt_ms"] is None else f"{peer['rtt_ms']:.1f} ms",

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.report.mesh import state_text
 from p2pmods.cli.team_plan import choose_team
 from p2pmods.cli.terminal.output import (
     ago,
@@ -159,7 +160,7 @@ def _member_row(member: TeamMember) -> tuple[str, ...]:
         if member["is_self"]
         else "has left"
         if member["has_left"]
-        else "online"
+        else state_text("online", member)
         if member["is_online"]
         else seen,
         printable(member["version"] or "-"),

@@ -9,6 +9,7 @@ from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.report.mesh import all_peers, mesh_off_reason, online_peers, peer_name, peers_text, uploads_text
 from p2pmods.cli.report.status_summary import bucket_text, https_text
 from p2pmods.cli.terminal.output import upstream_text
+from p2pmods.control.verdict import teams
 from p2pmods.errors import printable
 
 if TYPE_CHECKING:
@@ -47,8 +48,14 @@ def describe_node(report: StatusReport) -> Iterator[Finding]:
     else:
         yield skipped("network", "not checked (mDNS has discovered no peer)")
     yield passed("mDNS", "on") if mesh["mdns"] else skipped("mDNS", "off (peers must be listed in `peers`)")
-    yield passed("VPN", "detected, not used for peers" if health["vpn"] else "none detected")
-    yield (skipped if mesh["reluctance"] else passed)("metered", uploads_text(mesh))
+    vpn_use = "used only for teammates" if teams(report["swarms"]) else "not used for peers"
+    yield passed("VPN", f"detected, {vpn_use}" if health["vpn"] else "none detected")
+    if mesh["reluctance"] or mesh["state"] == "paused":
+        yield skipped("metered", uploads_text(mesh))
+    elif online:
+        yield passed("metered", uploads_text(mesh))
+    else:
+        yield skipped("metered", "none, because no peer is online")
     yield _versions(online)
 
 

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.common import SourceReport
     from p2pmods.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport, SwarmMember, SwarmReport
     from p2pmods.reports.status import StatusReport
+    from p2pmods.reports.team import TeamMember
 
 MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")
@@ -63,7 +64,7 @@ def short_node_id(node_id: str) -> str:
     return printable(short_id(node_id))
 
 
-def peer_name(peer: PeerSummary) -> str:
+def peer_name(peer: PeerSummary | SwarmMember) -> str:
     """Return the name of a peer in a report, or its short ID if it has no name."""
     return printable(peer.get("name") or short_node_id(peer["node_id"]))
 
@@ -195,7 +196,24 @@ def teammates_text(team: SwarmReport) -> str:
     names = peer_names_text(team.get("nodes", []))
     count = plural(team["members"], "teammate") if team["members"] else "no teammates"
     offline = len(team.get("offline", []))
-    return f"{count} online{f' ({names})' * bool(names)}{f', {offline:,} offline' * bool(offline)}"
+    text = f"{count} online{f' ({names})' * bool(names)}{f', {offline:,} offline' * bool(offline)}"
+    return "; ".join([text, *_not_uploading_texts(team.get("nodes", []))])
+
+
+def _not_uploading_texts(peers: Sequence[PeerSummary | SwarmMember]) -> list[str]:
+    """Name the first few teammates that are online but cannot supply modules, each with the reason."""
+    texts = [
+        f"{peer_name(peer)} is not uploading ({printable(reason)})"
+        for peer in peers
+        if (reason := peer.get("not_uploading"))
+    ]
+    more = texts[MAX_PEERS_NAMED:]
+    return texts[:MAX_PEERS_NAMED] + [f"{len(more):,} more not uploading"] * bool(more)
+
+
+def state_text(state: str, peer: PeerSummary | TeamMember) -> str:
+    """Return a peer's displayed `state`, and why it is not uploading if it is not."""
+    return f"{state}, not uploading ({printable(reason)})" if (reason := peer.get("not_uploading")) else state
 
 
 def uploads_text(mesh: MeshReport) -> str:
@@ -220,7 +238,8 @@ def peers_text(peers: Sequence[PeerSummary]) -> str:
     parts = [f"{len(online) or 'none'} online{f' ({names})' * bool(names)}"]
     if 0 < (teammates := sum(peer.get("teammate", False) for peer in online)) < len(online):
         parts.append(f"including {plural(teammates, 'teammate')}")
-    return ", ".join(parts + [f"{offline} offline"] * bool(offline))
+    text = ", ".join(parts + [f"{offline} offline"] * bool(offline))
+    return "; ".join([text, *_not_uploading_texts(online)])
 
 
 def unreachable_lines(mesh: MeshReport | SwarmReport) -> list[str]:

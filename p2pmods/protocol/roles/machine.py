@@ -136,6 +136,17 @@ class Roles:
     def is_director(self) -> bool:
         return self.record.record.is_director
 
+    def live_directors(self) -> frozenset[str]:
+        """Return the other directors that are known to be alive.
+
+        A leaf relies on the directors that it polls, so it ignores the list of one to which it has lost its link.
+        """
+        if self.is_director:
+            return self.view.directors - {self._node}
+        polled = self._linked().intersection(self.required_links, self._lists)
+        listed = (signed for node in polled for signed in self._lists[node][1].records.values())
+        return self.view.directors.intersection(signed.record.node_id for signed in listed)
+
     def network_changed(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
         """Start over with these addresses. The node is a leaf until a peer has dialed it back at one of them."""
         for table in (self._lists, self._contacts, self._dial_back_peers, self._unasked, self._in_flight):

@@ -350,7 +350,7 @@ def test_checks_that_need_a_peer_or_the_upstream_are_not_ticked_without_one() ->
         health__clock_error=None,
     )
     ticked = {finding.name for finding in rows_of(report) if finding.severity is Severity.PASSED}
-    assert ticked == {"mDNS", "VPN", "metered"}
+    assert ticked == {"mDNS", "VPN"}
 
 
 def test_absent_author_of_the_invite_is_no_problem_while_another_teammate_is_online(home: Path) -> None:
