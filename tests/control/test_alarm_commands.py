@@ -99,10 +99,21 @@ async def test_sumdb_alarm_cannot_be_cleared_while_the_database_is_frozen(world:
         report = await node.control("POST", "clear", {"alarms": [alarm["id"]]})
         assert ([item["id"] for item in report["frozen"]], report["cleared"]) == ([alarm["id"]], [])
         assert await alarm_count(node) == (1, True)
+    # The restarted node may look up the unverified zip at any time, and would freeze again if it saw the fork.
+    world.publish(newer)
+    world.upstream._sumdb = world.log.respond
     async with world.node() as node:
+        await node.node.prover.start(newer).wait()
         assert (await alarms(node))[0]["facts"]["frozen"] is False
         await node.control("POST", "clear", {"alarms": [alarm["id"]]})
         assert await alarm_count(node) == (0, True)
+        # Clearing the alarm does not excuse the fork if it comes back.
+        newest = world.publish(ModuleVersion(WIDGET.path, "v1.2.0"), recorded=False)
+        fork.add(newest, zip_h1(newest, world.zips[newest]), None)
+        world.upstream._sumdb = fork.respond
+        await node.file(newest, "zip")
+        [again] = await wait_until(lambda: alarms(node))
+        assert again["facts"]["frozen"] is True
 
 
 @pytest.mark.parametrize(
