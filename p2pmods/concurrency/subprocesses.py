@@ -16,7 +16,7 @@ from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.system.programs import invocation
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
 _READ_SIZE: Final = 64 << 10
@@ -49,12 +49,14 @@ async def run_bounded(
     stdin: bytes = b"",
     allow_daemons: bool = False,
     low_priority: bool = False,
+    on_start: Callable[[int], None] = lambda _pid: None,
 ) -> Completed:
     """Run `command` and return its exit status and output.
 
     The command is killed after `timeout` seconds, but not while a client is waiting for it. It is also killed if it
     writes more than `max_output` bytes to either stdout or stderr. Both cases raise LimitExceeded. If `cwd` is None,
-    it runs in the current directory. With `low_priority`, it runs at a low CPU priority.
+    it runs in the current directory. With `low_priority`, it runs at a low CPU priority. `on_start` receives
+    its process ID.
 
     Afterward, even after a cancellation, the whole process group is killed, unless the command exited by itself and
     `allow_daemons` is set.
@@ -72,6 +74,7 @@ async def run_bounded(
     )
     outputs = (bytearray(), bytearray())
     try:
+        on_start(process.pid)
         if low_priority:
             _lower_priority(process.pid)
         with timeout_unless_client_waits(timeout) as scope:
@@ -87,6 +90,29 @@ async def run_bounded(
                     await trio.aclose_forcefully(stream)
     assert process.returncode is not None
     return Completed(process.returncode, bytes(outputs[0]), bytes(outputs[1]))
+
+
+async def wait_for_output(command: Sequence[str], env: Mapping[str, str]) -> None:
+    """Run `command` until it writes to stdout or closes it, and then kill it. Raises OSError.
+
+    This has no timeout, so the caller must set one.
+    """
+    process = await trio.lowlevel.open_process(
+        invocation(command, env),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        env=dict(env),
+        **_new_group_options(),
+    )
+    assert process.stdin is not None
+    assert process.stdout is not None
+    async with process.stdin, process.stdout:
+        try:
+            await process.stdout.receive_some(1)
+        finally:
+            with trio.CancelScope(shield=True):
+                await kill_tree(process)
 
 
 async def _communicate(

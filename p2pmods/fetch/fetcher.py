@@ -13,7 +13,7 @@ when the previous one has failed, has nothing to offer or has used up its head s
    the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
    `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
 
-The first pass through `default_sources` is fail-fast: it gives up on an unresponsive upstream early, so that peers
+The first pass through either table is fail-fast: it gives up on an unresponsive upstream early, so that peers
 can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
 upstream.
 
@@ -89,9 +89,11 @@ def team_sources(search: Search) -> SourceTable:
     yield _source(search.running_search)
     yield _source(search.teammates)
     yield _source(search.bucket)
-    yield _source(search.origin)
+    yield _source(search.origin, is_fail_fast=True)
     yield _source(search.team_copies)
     yield _source(search.bucket_as_last_resort)
+    if search.retry_unresponsive_upstream():  # there is no copy, and the connection may only be slow
+        yield _source(search.origin)
 
 
 def default_sources(search: Search) -> SourceTable:

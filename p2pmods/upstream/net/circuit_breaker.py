@@ -11,7 +11,8 @@ build either. So a host is in one of three states:
   failed background probe restarts that period.
 
 Any response ends the outage. The node as a whole is offline when a host is in an outage and no other host has
-responded recently.
+responded recently. The routes to Git hosts have breakers too, under keys that start with ROUTE_PREFIX. They do not
+affect whether the node is offline, because a Git host may be on the LAN or behind a VPN.
 
 This module does no I/O. `now` may come from any monotonic clock.
 """
@@ -34,6 +35,12 @@ CAPTIVE_PORTAL_TTL: Final = 300.0
 PROBE_DURATION: Final = 120.0  # seconds after a failed request during which its host is probed
 ONLINE_EVIDENCE_TTL: Final = 5.0  # seconds for which a host's response shows that the network is up
 TRIAL_TIMEOUT: Final = 10.0  # seconds after which a new attempt may start if the previous one never reports a result
+# Seconds that a fail-fast attempt gets for a host that is already in an outage. A host that is back usually needs
+# less, and a background probe notices one that needs more.
+RETRIAL_TIMEOUT: Final = 0.4
+# Seconds that it gets just after another host's outage has begun, so that one command does not wait in full for each.
+SHARED_OUTAGE_TIMEOUT: Final = 1.0
+ROUTE_PREFIX: Final = "route "
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +70,7 @@ class HostReachability:
         self._last_contact_at: dict[str, float] = {}  # when each host last responded or accepted a connection
         self._connecting_since: dict[str, list[float]] = {}  # start times of the connection attempts in progress
         self._slowest_step = 0.0  # the longest time in seconds that a step of connecting has taken on this network
+        self._last_step: dict[str, float] = {}  # the time in seconds that each host last took to accept a connection
         self._portal_seen_at = -math.inf
         self._last_request_at: dict[str, float] = {}
         self._last_probe_at: dict[str, float] = {}
@@ -87,16 +95,16 @@ class HostReachability:
 
     @property
     def _is_network_down(self) -> bool:
-        if not self._outages:
+        starts = [outage.since for host, outage in self._outages.items() if not _is_route(host)]
+        if not starts:
             return False
-        newest = max(outage.since for outage in self._outages.values())
-        others = [at for host, at in self._last_contact_at.items() if host not in self._outages]
-        return max(others, default=-math.inf) <= newest - ONLINE_EVIDENCE_TTL
+        others = [at for host, at in self._last_contact_at.items() if not (host in self._outages or _is_route(host))]
+        return max(others, default=-math.inf) <= max(starts) - ONLINE_EVIDENCE_TTL
 
     @property
     def is_untried(self) -> bool:
         """Whether no upstream host has been contacted yet."""
-        return not self._outages and not self._last_contact_at
+        return all(map(_is_route, [*self._outages, *self._last_contact_at]))
 
     def begin_attempt(self, host: str, *, now: float) -> float:
         """Return the seconds until `host` may be tried again, or 0.0 if the caller may send a request now.
@@ -156,6 +164,15 @@ class HostReachability:
         """
         return max(default, min(2 * self._slowest_step, TRIAL_TIMEOUT / 2))
 
+    def max_fail_fast_wait(self, host: str, *, now: float) -> float:
+        """Return the most seconds that a fail-fast attempt that starts now waits for each step of connecting."""
+        usual = 2 * self._last_step.get(host, 0.0)
+        if host in self._outages:
+            return max(RETRIAL_TIMEOUT, usual)
+        if any(now - outage.since < TRIAL_TIMEOUT for outage in self._outages.values()):
+            return max(SHARED_OUTAGE_TIMEOUT, usual)
+        return math.inf
+
     def mark_unresponsive(self, host: str, *, started: float, waited: float = 0.0) -> None:
         """Record that the connection attempt that began at `started` has had no reply yet.
 
@@ -169,9 +186,11 @@ class HostReachability:
 
     def connected(self, host: str, *, elapsed: float, now: float) -> None:
         """Record that `host` accepted a connection after `elapsed` seconds. It may still fail to answer requests."""
-        self._slowest_step = max(self._slowest_step, elapsed)
         self._last_contact_at[host] = now
         outage = self._outages.get(host)
+        if outage is None or now - outage.since < TRIAL_TIMEOUT / 2:  # Otherwise it waited for the outage to end.
+            self._slowest_step = max(self._slowest_step, elapsed)
+            self._last_step[host] = elapsed
         if outage is not None and outage.blocked_until is None:
             del self._outages[host]
 
@@ -192,7 +211,7 @@ class HostReachability:
 
     def succeeded(self, host: str, *, now: float) -> None:
         """Record a response from `host`. If the node was offline, this ends the outages of all hosts."""
-        was_down = self._is_network_down
+        was_down = self._is_network_down and not _is_route(host)
         if was_down and host in self._outages:
             self._outages.clear()
         self._outages.pop(host, None)
@@ -234,4 +253,9 @@ class HostReachability:
         """End every outage and forget the captive portal. Call this when a network interface or address changes."""
         self._portal_seen_at = -math.inf
         self._slowest_step = 0.0
+        self._last_step.clear()
         self._outages.clear()
+
+
+def _is_route(host: str) -> bool:
+    return host.startswith(ROUTE_PREFIX)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import trio
 
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.race import Attempt, race
-from p2pmods.concurrency.request_context import fail_fast_timeout
+from p2pmods.concurrency.request_context import fail_fast_timeout, is_fail_fast
 from p2pmods.upstream.net.streams import ConnectFailed
 
 if TYPE_CHECKING:
@@ -34,7 +35,8 @@ class ConnectWatchdog:
     If a step gets no reply for `unresponsive_timeout` seconds, the host is marked unresponsive in `reachability`. An
     attempt under `fail_fast` then fails, as soon as its fail-fast timeout has passed too. Any attempt fails
     `connect_timeout` seconds after the last reply. Attempts that start later time out together with the first one,
-    but each gets at least MIN_TIMEOUT_FRACTION of the timeout.
+    but each gets at least MIN_TIMEOUT_FRACTION of the timeout. During an outage, an attempt under `fail_fast` gets
+    less time; see `HostReachability.max_fail_fast_wait`.
     """
 
     def __init__(
@@ -65,13 +67,13 @@ class ConnectWatchdog:
             return await race([Attempt(connect, head_start=0), Attempt(self._fail_on_timeout)], close=close)
 
     async def _fail_on_timeout(self) -> NoReturn:
-        await self._wait_for_timeout(self._reachability.unresponsive_timeout(self._unresponsive_timeout))
-        self._reachability.mark_unresponsive(self._host, started=self._last_reply_at or self._started_at)
+        reachability = self._reachability
+        limit = reachability.max_fail_fast_wait(self._host, now=self._started_at) if is_fail_fast() else math.inf
+        await self._wait_for_timeout(min(reachability.unresponsive_timeout(self._unresponsive_timeout), limit))
+        reachability.mark_unresponsive(self._host, started=self._last_reply_at or self._started_at)
         timeout = min(fail_fast_timeout(), self._connect_timeout)
-        await self._wait_for_timeout(timeout)
-        self._reachability.mark_unresponsive(
-            self._host, started=self._last_reply_at or self._started_at, waited=timeout
-        )
+        await self._wait_for_timeout(min(timeout, limit))
+        reachability.mark_unresponsive(self._host, started=self._last_reply_at or self._started_at, waited=timeout)
         raise ConnectTimeout("connection timed out")
 
     async def _wait_for_timeout(self, seconds: float) -> None:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol, TypeVar
 
 import trio
 
 from p2pmods.concurrency.race import Attempt, race
-from p2pmods.concurrency.request_context import is_fail_fast
+from p2pmods.concurrency.request_context import fail_fast, is_fail_fast
 from p2pmods.errors import printable
 from p2pmods.upstream.errors import Unresponsive, UpstreamFailed
-from p2pmods.upstream.net.circuit_breaker import HostReachability
+from p2pmods.upstream.net.circuit_breaker import ROUTE_PREFIX, HostReachability
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.upstream.net.internal_addresses import is_internal_address, is_internal_name
 from p2pmods.upstream.net.streams import ConnectFailed, root_cause_message
 from p2pmods.upstream.proxy.url import parse_request_url
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -26,6 +29,25 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+# Seconds for which a program may wait on a route before the node tests it. SSH servers penalize frequent tests.
+TEST_DELAY: Final = 0.6
+MAX_SILENT_ROUTES: Final = 64
+
+
+class Route(Protocol):
+    """The way by which an external program reaches a host; see `upstream/vcs/routes.py`."""
+
+    @property
+    def name(self) -> str:
+        """The host, the port and any intermediary, without credentials."""
+
+    @property
+    def may_prompt(self) -> bool:
+        """Whether a test uses a client's credentials, and so must not be repeated in the background."""
+
+    async def test(self, watchdog: ConnectWatchdog) -> None:
+        """Open and close a connection under `watchdog`. Raises ConnectFailed or UpstreamFailed."""
+
 
 class HostChecker:
     """Opens test connections to hosts, and reports the results to the circuit breakers that all requests share."""
@@ -35,11 +57,12 @@ class HostChecker:
         self._reachability = reachability
         self._limits = limits
         self._external_hosts: dict[str, RequestUrl] = {}  # keyed by `host:port`
+        self._silent_routes: BoundedDict[str, Route] = BoundedDict(MAX_SILENT_ROUTES)
 
     @property
     def external_hosts(self) -> Collection[str]:
-        """The hosts that have been passed to `run_external`."""
-        return self._external_hosts.keys()
+        """The hosts that have been passed to `run_external`, and the routes that did not respond."""
+        return [*self._external_hosts, *self._silent_routes]
 
     def watchdog(self, url: RequestUrl, *, is_peer_controlled: bool = False) -> ConnectWatchdog:
         """Return a watchdog for one connection attempt for a request to `url`.
@@ -48,12 +71,14 @@ class HostChecker:
         use the timeout to make the host look unreachable, for example by choosing a request that is redirected
         elsewhere.
         """
-        reachability, limits = HostReachability() if is_peer_controlled else self._reachability, self._limits
+        return self._watchdog(HostReachability() if is_peer_controlled else self._reachability, url.authority)
+
+    def _watchdog(self, reachability: HostReachability, host: str) -> ConnectWatchdog:
         return ConnectWatchdog(
             reachability,
-            url.authority,
-            unresponsive_timeout=limits.unresponsive_timeout,
-            connect_timeout=limits.connect_timeout,
+            host,
+            unresponsive_timeout=self._limits.unresponsive_timeout,
+            connect_timeout=self._limits.connect_timeout,
         )
 
     async def is_internal(self, url: RequestUrl) -> bool:
@@ -72,9 +97,10 @@ class HostChecker:
 
         If it is slow, open a test connection, and raise Unresponsive if the host does not respond to that.
         """
-        return await race(
-            [Attempt(work, self._limits.unresponsive_timeout), Attempt(partial(self._fail_if_unresponsive, url))]
+        delay = min(
+            self._limits.unresponsive_timeout, self._test_delay(url.authority) if is_fail_fast() else math.inf
         )
+        return await race([Attempt(work, delay), Attempt(partial(self._fail_if_unresponsive, url))])
 
     async def run_external(self, host: str, work: Callable[[], Awaitable[T]]) -> T:
         """Like `run_checked`, for an external program that connects to `host` by itself.
@@ -90,11 +116,54 @@ class HostChecker:
                 self._reachability.failed(url.authority, started=started, now=trio.current_time())
             raise
 
+    async def watch_route(self, route: Route, passed: trio.Event) -> None:
+        """Wait until a program has `passed` the route or a test connection gets a reply. Raises Unresponsive.
+
+        Call this only under `fail_fast`. A caller without another source lets the program decide when to give up.
+        """
+        key = ROUTE_PREFIX + route.name
+        attempts = [Attempt(passed.wait, self._test_delay(key)), Attempt(partial(self._test_route, route))]
+        if not self._reachability.begin_attempt(key, now=trio.current_time()):
+            with suppress(ConnectTimeout):
+                await self._watchdog(self._reachability, key).watch(partial(race, attempts))
+                self._route_responded(key)
+                return
+        self._silent_routes[key] = route
+        raise Unresponsive("version control", f"{printable(route.name)} does not respond")
+
+    def _test_delay(self, host: str) -> float:
+        """Return the seconds before a fail-fast caller opens a test connection. An outage leaves no time to wait."""
+        is_outage = self._reachability.max_fail_fast_wait(host, now=trio.current_time()) < math.inf
+        return 0.0 if is_outage else TEST_DELAY
+
+    async def _test_route(self, route: Route) -> None:
+        """Return when a test connection has succeeded or was refused. Raises ConnectTimeout."""
+        try:
+            with fail_fast(math.inf):
+                await route.test(self._watchdog(HostReachability(), route.name))
+        except ConnectTimeout:
+            raise
+        except (ConnectFailed, UpstreamFailed):
+            pass
+
+    def _route_responded(self, key: str) -> None:
+        self._silent_routes.pop(key, None)
+        self._reachability.succeeded(key, now=trio.current_time())
+
     async def probe(self, authority: str) -> None:
         """Try to connect to one of the `external_hosts`, and record the result. Only a timeout counts as a
         failure.
         """
         started = trio.current_time()
+        if (route := self._silent_routes.get(authority)) is not None:
+            if route.may_prompt:
+                del self._silent_routes[authority]
+            with suppress(ConnectTimeout):
+                await self._test_route(route)
+                self._route_responded(authority)
+            return
+        if authority not in self._external_hosts:  # The route has just responded.
+            return
         try:
             await self._try_connect(self._external_hosts[authority])
         except Unresponsive:

@@ -1,5 +1,6 @@
 """Download modules directly from version control (`direct` in GOPROXY) by running the `go` command.
 
 Start with `client.py`. `checkouts.py` manages the temporary directories, and `env.py` builds the command's
-environment. `errors.py` classifies its error messages and keeps it away from internal hosts.
+environment. `errors.py` classifies its error messages and keeps it away from internal hosts. `routes.py` finds
+the connections that it is waiting for.
 """

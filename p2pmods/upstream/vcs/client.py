@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import structlog
 import trio
 
+from p2pmods.concurrency.race import Attempt, race
+from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.concurrency.subprocesses import Completed, LimitExceeded, run_bounded
 from p2pmods.errors import MalformedData, UserError
 from p2pmods.gocmd.run_go import go_in_goroot
@@ -36,6 +38,7 @@ from p2pmods.upstream.vcs.env import (
     toolchain_environment,
 )
 from p2pmods.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
+from p2pmods.upstream.vcs.routes import RouteFinder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -284,16 +287,22 @@ class VersionControl:
                 credentials=self._may_use_credentials,
                 extra=self._extra_env,
             )
-        timeout = self._limits.run_timeout
+        env |= go.environ
+        routes = RouteFinder(checkout.path.partition("/")[0], env)
+        run = partial(
+            run_bounded,
+            [go.command, *arguments],
+            cwd=checkout.work_dir,
+            env=env,
+            timeout=self._limits.run_timeout,
+            max_output=_MAX_OUTPUT,
+            allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
+            on_start=routes.on_start,
+        )
         try:
-            return await run_bounded(
-                [go.command, *arguments],
-                cwd=checkout.work_dir,
-                env={**env, **go.environ},
-                timeout=timeout,
-                max_output=_MAX_OUTPUT,
-                allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
-            )
+            if self._host_checker is None or not is_fail_fast():
+                return await run()
+            return await race([Attempt(run, 0), Attempt(partial(routes.fail_if_unresponsive, self._host_checker))])
         except LimitExceeded as error:
             checkout.is_tainted = True  # Git leaves its lock files behind
             raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
