@@ -1,8 +1,8 @@
 """The one view of the files that this machine has, and of whether they may be used.
 
 A file can be in six places. The store and Go's module cache are on disk, and serve any client. The pinned files are
-on disk too, but serve only a client that knows their hash. The write queue, the deferred proofs and the metadata that
-was fetched for peers are in memory.
+on disk too. They serve a client that knows their hash, and any client if a trusted manifest lists it and the origin
+fails. The write queue, the deferred proofs and the metadata that was fetched for peers are in memory.
 """
 
 from __future__ import annotations
@@ -79,16 +79,29 @@ class LocalFiles:
     def kinds_by_version(self, path: str) -> dict[str, set[FileKind]]:
         """Return the cached versions of the module `path`, with the kinds of file cached for each. Blocks.
 
-        Refused versions are left out. So are pinned files, because a version list has no hashes.
+        Refused versions are left out. So are pinned files that only a client with a go.sum hash can get.
         """
         found: dict[str, set[FileKind]] = {}
         distrusted = {key.module.version for key in self._store.distrusted(path)}
         stored = (held for held in self._store.versions(path) if held.version not in distrusted)
         for held in (*stored, *self._module_cache_versions(path)):
             found.setdefault(held.version, set()).update(kind for kind in FileKind if getattr(held, kind.value))
+        for file in self._store.pinned.files_of_path(path):
+            if file.h1 == self._store.signed_h1(file.key):
+                found.setdefault(file.key.module.version, set()).add(file.key.kind)
         return {
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
         }
+
+    def pinned_by_builds(self, path: str) -> set[str]:
+        """Return the versions of the module `path` that have a pinned file that a local build requested. Blocks."""
+        pinned = self._store.pinned
+        return {file.key.module.version for file in pinned.files_of_path(path) if not pinned.is_expendable(file.path)}
+
+    def signed_copy(self, key: FileKey) -> StoredFile | None:
+        """Return the pinned file whose hash a trusted manifest lists. This does not count as its use. Blocks."""
+        h1 = self._store.signed_h1(key)
+        return None if h1 is None or self.refusal(key) else self._store.pinned.find(key, h1)
 
     def refused_versions(self, path: str) -> set[str]:
         """Return the versions of the module `path` that this machine has or had, but may not use. Blocks."""
@@ -96,6 +109,7 @@ class LocalFiles:
             return set()
         cached = (*self._store.versions(path), *self._module_cache_versions(path))
         versions = {*self._store.policy.versions(path), *(held.version for held in cached)}
+        versions.update(self._store.side_tables.pinned_versions(path))
         return {version for version in versions if self.refusal(ModuleVersion(path, version))}
 
     def _module_cache_versions(self, path: str) -> list[CachedVersion]:
@@ -141,7 +155,8 @@ class LocalFiles:
 
     def has_mod_or_zip(self, module: ModuleVersion, h1: str | None = None) -> bool:
         """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""
-        return any(self.is_held(FileKey(module, kind), h1) for kind in (FileKind.MOD, FileKind.ZIP))
+        keys = (FileKey(module, kind) for kind in (FileKind.MOD, FileKind.ZIP))
+        return any(self.is_held(key, h1 or self._store.signed_h1(key)) for key in keys)
 
 
 def _copy(file: StoredFile) -> Copy:
@@ -163,6 +178,11 @@ def final_file_nowait(store: Store, key: FileKey) -> StoredFile | None:
 def required_kinds(path: str) -> set[FileKind]:
     """Return the kinds of file that `go` needs for a version of the module `path`. A toolchain needs only its zip."""
     return {FileKind.ZIP} if is_toolchain(path) else {FileKind.MOD, FileKind.ZIP}
+
+
+def listed_kind(path: str) -> FileKind:
+    """Return the kind of file that makes a version worth listing: `go` reads the newest version's go.mod, if any."""
+    return FileKind.ZIP if is_toolchain(path) else FileKind.MOD
 
 
 def complete_versions(path: str, kinds_by_version: Mapping[str, set[FileKind]]) -> list[str]:

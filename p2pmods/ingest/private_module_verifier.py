@@ -133,8 +133,11 @@ class ManifestVerifier:
 
     async def keep_for_copy(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Keep the trusted manifest that lists `h1` with a copy of the file, unless teammates disagree about it."""
+        accepted = self._files.read(key.module)
+        if accepted is not None and accepted.manifest.h1(key.kind) is not None:  # It may list only the `.mod`.
+            return
         kept = self._copies.read(key.module)
-        if self.has(key.module) or (kept is not None and kept.manifest.h1(key.kind) == h1):
+        if kept is not None and kept.manifest.h1(key.kind) == h1:
             return
         replies = await self._query_teammates(mesh, key.module, report_conflicts=False, with_copies=True)
         trusted = list(filter(self._is_trusted, replies))
@@ -145,13 +148,13 @@ class ManifestVerifier:
 
     async def accept_copy(self, key: FileKey, h1: str) -> None:
         """Accept the manifest that was kept with a copy, because a build whose go.sum lists `h1` is using it."""
-        kept = self._copies.read(key.module) if self._copies.has(key.module) and not self.has(key.module) else None
-        if (
-            kept
-            and kept.manifest.h1(key.kind) == h1
-            and self._is_trusted(kept)
-            and await self._is_consistent(kept, None)
-        ):
+        kept = self._copies.read(key.module) if self._copies.has(key.module) else None
+        if kept is None or kept.manifest.h1(key.kind) != h1 or not self._is_trusted(kept):
+            return
+        accepted = self._files.read(key.module)
+        if accepted is not None and accepted.manifest.h1(key.kind) is not None:
+            return
+        if await self._is_consistent(kept, accepted):
             await self._store(kept)
 
     def start_signing(self, module: ModuleVersion) -> None:

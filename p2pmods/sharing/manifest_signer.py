@@ -60,7 +60,11 @@ class ManifestSigner:
 
     async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
         """Return the manifest to send to a teammate, if any. With `or_copy`, that of a copy counts too."""
-        signed = await self.manifest(module) or (self._store.copied_manifests.read(module) if or_copy else None)
+        signed = await self.manifest(module)
+        if or_copy and (signed is None or signed.manifest.zip_h1 is None):
+            kept = self._store.copied_manifests.read(module)
+            if kept is not None and (signed is None or not signed.manifest.contradicts(kept.manifest)):
+                signed = kept
         return None if signed is None else ManifestReply(signed.note, await self._info(module))
 
     async def manifest(self, module: ModuleVersion) -> SignedManifest | None:

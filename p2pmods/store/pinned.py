@@ -9,6 +9,7 @@ A pinned file is not protected from eviction: the oldest are removed when the di
 
 from __future__ import annotations
 
+import hashlib
 import os
 import threading
 from contextlib import suppress
@@ -178,16 +179,22 @@ class PinnedFiles:
                 found.append(StoredFile(key, path, path.stat().st_size, "", h1, source, (Pin("go.sum"),), ""))
         return found
 
+    def files_of_path(self, path: str) -> list[StoredFile]:
+        """Return `files_for` all versions of the module `path`. Raises StoreError."""
+        versions = self._side_tables.pinned_versions(path)
+        return [file for version in versions for file in self.files_for(ModuleVersion(path, version))]
+
     def remove(self, module: ModuleVersion) -> None:
         """Delete the files of a version that has been marked, as far as the index allows.
 
-        A go.mod stays if another version has the same one.
+        A go.mod stays if another version shares the file; see `pinned_path`.
         """
         with suppress(StoreError, OSError):
             if files := self.files_for(module):
-                shared = {h1 for key, h1 in self.hashes() if key.module != module}
+                hashes = {file.h1 for file in files}
+                shared = {self._path(key, h1) for key, h1 in self.hashes() if h1 in hashes and key.module != module}
                 for file in files:
-                    if file.h1 not in shared:
+                    if file.path not in shared:
                         fs.remove(file.path)
                 self._forget_size()
                 self._side_tables.drop_pinned(module)
@@ -236,9 +243,17 @@ class PinnedFiles:
 
 
 def pinned_path(directory: Path, key: FileKey, h1: str) -> Path | None:
-    """Return where the file with the hash `h1` would be pinned in `directory`, or None if the hash is invalid."""
-    digest = h1_digest(h1)
-    return None if digest is None else directory / f"{digest.hex()}.{key.kind.value}"
+    """Return where the file with the hash `h1` would be pinned in `directory`, or None if the hash is invalid.
+
+    Many versions of a module have the same go.mod. Each gets a file of its own, so that it is copied, recorded and
+    removed independently. A go.mod that an older node stored under the hash alone still serves all of them.
+    """
+    if (digest := h1_digest(h1)) is None:
+        return None
+    path = directory / f"{digest.hex()}.{key.kind.value}"
+    if key.kind is not FileKind.MOD or os.path.lexists(path):
+        return path
+    return directory / f"{digest.hex()}-{hashlib.sha256(str(key.module).encode()).hexdigest()[:16]}.mod"
 
 
 def _check_or_error(key: FileKey, size: int, descriptor: int) -> CheckedFile | MalformedData | ZipRefused:

@@ -308,6 +308,12 @@ class Store:
         """Set the nodes whose signatures on private modules are trusted from now on."""
         self._core.signers = signers
 
+    def signed_h1(self, key: FileKey) -> str | None:
+        """Return the file's hash in the version's accepted manifest, or else in that of its copy, if trusted."""
+        found = (files.read(key.module) for files in (self.manifests, self.copied_manifests))
+        trusted = (signed for signed in found if signed and self._core.signers.is_satisfied_by(signed.signatures))
+        return next(filter(None, (signed.manifest.h1(key.kind) for signed in trusted)), None)
+
     def is_still_trusted(self, stored: StoredFile) -> bool:
         """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
         return not stored.evidence or evidence_strength(stored.evidence, self._core.signers) > 0

@@ -134,6 +134,13 @@ class SideTables:
             lambda row: (FileKind(row[0]), row[1], _pinned_source(*row[2:])), sql, (module.path, module.version)
         )
 
+    def pinned_versions(self, path: str) -> list[str]:
+        """Return the versions of the module `path` that have or had pinned files."""
+        if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
+            return []
+        sql = "SELECT DISTINCT version FROM pinned WHERE path = ?"
+        return self._database.read_as(lambda row: str(row[0]), sql, (path,))
+
     def all_pinned(self) -> list[tuple[FileKey, str]]:
         """Return the key and h1 of every pinned file."""
         if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
