@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from p2pmods.api.module_proxy_responses import (
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.fetch.recent_failures import RecentFailures
-    from p2pmods.fetch.version_lists import VersionLists
+    from p2pmods.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Response
     from p2pmods.ingest.write_behind import WriteBehind
@@ -119,7 +120,8 @@ class ModuleProxyApi:
             may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
                 access.strict or may_be_probe(failure.name)
             )
-            is_package = may_be_package and await self.is_package_path(route)
+            asks_peers = may_be_probe(failure.name) and not (cached_only or access.is_public_only)
+            is_package = may_be_package and await self.is_package_path(route, cached_only=not asks_peers)
             self._failures.annotate(failure.name, import_paths, is_package=is_package and may_be_probe(failure.name))
             if access.strict and is_package:
                 return failure_response(failure, strict=False)
@@ -151,13 +153,19 @@ class ModuleProxyApi:
             self._failures.count(store_failure)
             return failure_response(store_failure, strict=access.strict)
 
-    async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
-        """Report whether the path is a directory inside a cached module, and so probably not a module itself."""
+    async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute, *, cached_only: bool = True) -> bool:
+        """Report whether the path is a directory inside an available module, and so probably not a module itself."""
+        query: str | None
+        match route:
+            case FileRoute(key):
+                path, query = key.module.path, key.module.version
+            case ListRoute(path):
+                query = None
+            case QueryRoute(path, query):
+                pass
         try:
-            if isinstance(route, FileRoute):
-                return await self._version_lists.is_in_cached_module(route.key.module.path, route.key.module.version)
-            return await self._version_lists.is_in_cached_module(route.path, None)
-        except (FetchFailed, StoreError, ZipRefused, OSError):
+            return await self._version_lists.is_package(path, query, cached_only=cached_only)
+        except (StoreError, ZipRefused, OSError):
             return False
 
     async def _respond(
@@ -187,11 +195,11 @@ class ModuleProxyApi:
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)
                 self._record_listing(access.session, list_name(path), listing.withheld)
-                return listing_response(listing, "text/plain; charset=utf-8")
+                return listing_response(_for_command(listing, path, access), "text/plain; charset=utf-8")
             case QueryRoute(path, query):
                 listing = await self._version_lists.query(path, query, cached_only=cached_only)
                 self._record_listing(access.session, query_name(path, query))
-                return listing_response(listing, "application/json")
+                return listing_response(_for_command(listing, path, access), "application/json")
 
     async def _get(
         self,
@@ -209,12 +217,14 @@ class ModuleProxyApi:
         plan = (plan or self._prefetcher.sessionless_plan()) if session is None else session.prefetch_plan
         if plan is not None and plan.is_started and self._store.low_space_message() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
-        if cached_only or plan is None:
-            result = await self._fetcher.get(
-                key, cached_only=cached_only, h1=session.request_h1(key) if session else None
-            )
-        else:
-            result = await self._prefetcher.get(plan, key)
+        try:
+            if cached_only or plan is None:
+                h1 = session.request_h1(key) if session else None
+                result = await self._fetcher.get(key, cached_only=cached_only, h1=h1)
+            else:
+                result = await self._prefetcher.get(plan, key)
+        except FetchFailed as failure:
+            raise (failure if cached_only else await self._version_lists.explain_missing(key, failure)) from None
         if recorded_h1 not in (None, result.h1):
             mismatch = Refused("cache", "the file does not match the checksum database")
             raise FetchFailed(str(key), FailureVerdict.REFUSED, [mismatch])
@@ -273,6 +283,14 @@ class ModuleProxyApi:
         self._failures.record_success(name)
         if session is not None:
             session.stats.record_listing(name, withheld)
+
+
+def _for_command(listing: VersionResponse, path: str, access: Access) -> VersionResponse:
+    """Leave out versions without a go.mod if the command reads the newest one only to check for deprecation."""
+    search = None if access.session is None else access.session.prefix_search
+    if listing.readable is None or search is None or not search.runs_exact_version(path):
+        return listing
+    return replace(listing, body=listing.readable)
 
 
 def _with_remote_advice(failure: FetchFailed) -> FetchFailed:

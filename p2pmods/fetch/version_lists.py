@@ -4,10 +4,11 @@ These responses can change, so the node requests them from the upstream every ti
 just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
 response. Versions that were imported or published here are added, because their origin may no longer have them.
 
-Offline, the node builds a list from the versions that it, its bucket or its neighbors (the peers that it asks
-directly) can deliver. If the highest version that it has ever seen is not among them, the request fails with an error
-that names both that version and the newest available one. With a shortened list, `go get x@latest` would silently
-downgrade.
+Offline, the node lists every version that it knows of: those of the last response, and those that it, its bucket or
+its neighbors (the peers that it asks directly) have. A shortened list would make `go get x@latest` downgrade
+silently, and an error would stop `go run x@v1.0.0`, which reads the newest version's go.mod to check for deprecation.
+If the newest version's zip is missing, it is the request for that file that fails, with an error that names the
+newest available version.
 
 Lists and `@latest` include only the versions that may be used (see `Marks.unlisted`) and that are old enough for the
 `cooldown` setting. If the rules leave no version, the request is refused, so that `go` shows the reason and does not
@@ -28,18 +29,18 @@ import structlog
 import trio
 
 from p2pmods.concurrency.request_context import fail_fast
-from p2pmods.concurrency.singleflight import ModuleSingleflight
+from p2pmods.concurrency.singleflight import ModuleSingleflight, gather
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError, StoreError, Unavailable
-from p2pmods.fetch.cache_contents import complete_versions
+from p2pmods.fetch.cache_contents import listed_kind
 from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.withdrawals import refused_failure
-from p2pmods.gomod.info import parse_info
+from p2pmods.gomod.info import format_info, parse_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
 from p2pmods.gomod.semver import is_pseudo_version
 from p2pmods.gomod.version_list import format_list, parse_list, sort_versions
 from p2pmods.gomod.version_list import latest as latest_of
-from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
+from p2pmods.gomod.version_query import is_list_query, names_version, resolve_latest, resolve_query
 from p2pmods.gomod.zipdirectory import read_directory
 from p2pmods.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.policy.marks import Mark, MarkState
@@ -47,10 +48,13 @@ from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import Unresponsive
+from p2pmods.upstream.prefix_search import MAX_DEPTH
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
+    from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.recent_failures import RecentFailures
@@ -62,6 +66,7 @@ MAX_INLINE_PARSE_SIZE: Final = 4 << 10
 # Seconds that an unresponsive upstream gets for each step of a request before the node lists cached versions instead.
 # Connecting over a satellite link takes three.
 UNRESPONSIVE_TIMEOUT: Final = 4.0
+MAX_REMEMBERED_LISTS: Final = 4096  # modules
 _LIST: Final = "list"
 _LATEST: Final = "@latest"
 
@@ -72,30 +77,34 @@ log = structlog.get_logger()
 class VersionResponse:
     """The response to a version list or query, and its source.
 
-    If the cooldown hides the module's newest version, `withheld` names it and says until when.
+    If the cooldown hides the module's newest version, `withheld` names it and says until when. If the go.mod of the
+    newest version is unavailable, `readable` is the response for only those versions whose go.mod is available.
     """
 
     body: bytes
     source: SourceKind
     withheld: str = ""
+    readable: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class _Deliverable:
-    """The versions of one module that this node or its neighbors can deliver."""
+class _Known:
+    """The versions of one module that are known to exist."""
 
-    # All versions that are known to exist, whether or not they can be delivered.
-    known: Collection[str]
     versions: Collection[str]
     # The latest of `versions`.
     newest: str | None
-    # The latest of `known`.
-    highest: str | None
-    is_newest_cached: bool
-    # The `@v/list` response for `versions`.
-    list: bytes
+    # Those of `versions` of which a file is available: the `listed_kind`, or one that a local build has pinned.
+    available: Collection[str]
+    # Those of `available` whose `listed_kind` any client can get.
+    readable: Collection[str]
     # The versions that may not be used, which all other fields leave out.
     denied: dict[str, Mark]
+
+    def only(self, versions: set[str]) -> _Known:
+        """Return this with only `versions`. Blocks if they are many."""
+        available = versions.intersection(self.available)
+        return _Known(versions, latest_of(versions), available, versions.intersection(self.readable), self.denied)
 
 
 class VersionLists:
@@ -108,17 +117,23 @@ class VersionLists:
         fetcher: Fetcher,
         failures: RecentFailures,
         cooldown: Cooldown,
+        privacy: Privacy,
     ) -> None:
         self._store = sources.store
         self._upstream = sources.upstream
         self._peers = sources.peers
         self._buckets = [bucket for bucket in (sources.bucket, sources.private_bucket) if bucket is not None]
         self._bucket_url = "" if sources.bucket is None else sources.bucket.url
+        self._ingester = sources.ingester
         self._write_behind = sources.write_behind
         self._local_files = local_files
         self._fetcher = fetcher
         self._failures = failures
         self._cooldown = cooldown
+        self._privacy = privacy
+        # For each module whose versions were last listed without the upstream, the newest of them.
+        self._newest_listed: BoundedDict[str, str] = BoundedDict(MAX_REMEMBERED_LISTS)
+        self._remote_lists: ModuleSingleflight[list[str]] = ModuleSingleflight(sources.nursery, StoreError)
         self._singleflight: ModuleSingleflight[VersionResponse] = ModuleSingleflight(
             sources.nursery, (FetchFailed, StoreError)
         )
@@ -160,27 +175,73 @@ class VersionLists:
         request = partial(self._upstream.fetch_query, path, query)
         return await self._get(path, _query_key(query), request, cached_only=cached_only)
 
-    async def is_in_cached_module(self, path: str, version: str | None) -> bool:
-        """Return whether `path` is a directory in a cached module, and so is not a module itself.
+    async def is_package(self, path: str, query: str | None, *, cached_only: bool) -> bool:
+        """Return whether `path` is a directory in an available module, and so is not a module itself.
 
-        The enclosing module is checked at `version`, or at its newest cached version if that is None. This matters
-        because `go` requests a module for every prefix of an import path, and any failure other than "not found" ends
-        its search.
+        The enclosing modules are checked at the version that `query` names, or at their newest if it is None. This
+        matters because `go` requests a module for every prefix of an import path, and any failure other than "not
+        found" ends its search. Raises OSError, StoreError and ZipRefused.
         """
-        above = await trio.to_thread.run_sync(self._enclosing_module, path, version)
-        if above is None:
+        parents = await trio.to_thread.run_sync(lambda: list(module_path_prefixes(path))[-MAX_DEPTH:])
+        await self._write_behind.wait_empty()
+        for parent in parents:
+            cached = await trio.to_thread.run_sync(self._local_files.complete_versions, parent)
+            if await self._has_directory(parent, self._choose(parent, query, cached), path, cached_only=True):
+                return True
+        if cached_only:
             return False
-        result = await self._fetcher.get(FileKey(above, FileKind.ZIP), cached_only=True)
+        if not self._privacy.may_tell_peers(path):  # Its prefixes would reveal a part of it.
+            parents = [parent for parent in parents if not self._privacy.may_tell_peers(parent)]
+        found = await gather({parent: partial(self._is_in_remote_module, parent, query, path) for parent in parents})
+        return any(found.values())
+
+    async def _is_in_remote_module(self, parent: str, query: str | None, path: str) -> bool:
+        """Check the zip of `parent` that `go` downloads in the same search, so the node transfers nothing extra."""
+        wanted = None if query is None else self._wanted(parent, _query_key(query))
+        remote = await self._remote_versions(parent, wanted)
+        known = await self._find_known(parent, remote)
+        version = self._choose(parent, query, known.versions) if known.available else None
+        is_found = await self._has_directory(parent, version, path, cached_only=False)
+        if is_found is None and version is not None and query is None:
+            # If `go` does want this version, it should show the error for the zip, which names an available one.
+            return await self._newest_complete(parent) is not None
+        return bool(is_found)
+
+    async def _has_directory(self, parent: str, version: str | None, path: str, *, cached_only: bool) -> bool | None:
+        """Return whether that version of `parent` has a directory for `path`, or None if its zip is unavailable."""
+        if version is None:
+            return None
+        key = FileKey(ModuleVersion(parent, version), FileKind.ZIP)
+        if (copy := await trio.to_thread.run_sync(self._local_files.signed_copy, key)) is not None:
+            result = self._ingester.from_store(copy)
+        else:
+            try:
+                result = await self._fetcher.get(key, cached_only=cached_only)
+            except FetchFailed:
+                return None
         return await trio.to_thread.run_sync(_has_directory, result, path)
 
-    def _enclosing_module(self, path: str, version: str | None) -> ModuleVersion | None:
-        """Return the innermost cached module above `path`. Blocks for a time that grows with the path's length."""
-        for parent in module_path_prefixes(path):
-            held = self._local_files.complete_versions(parent)
-            newest = version if version in held else None if version else latest_of(held)
-            if newest is not None:
-                return ModuleVersion(parent, newest)
-        return None
+    async def explain_missing(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
+        """Name the newest available version in `failure`, if the file is of the newest version in an offline list."""
+        path, version = key.module.path, key.module.version
+        if self._newest_listed.get(path) != version or failure.summary or failure.verdict is FailureVerdict.REFUSED:
+            return failure
+        with suppress(StoreError):
+            if (newest := await self._newest_complete(path)) not in (None, version):
+                summary = f"the latest known version, {version}, is not cached (the latest cached is {newest})"
+                advice = f"to use the cached version, run `go get {path}@{newest}`"
+                failure = FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
+                self._failures.add(failure)
+        return failure
+
+    async def _newest_complete(self, path: str) -> str | None:
+        """Return the newest version that may be used and whose zip is available. Raises StoreError."""
+        versions = {
+            *await trio.to_thread.run_sync(self._local_files.complete_versions, path),
+            *await self._remote_versions(path, kind=FileKind.ZIP),
+        }
+        known = await self._find_known(path, versions)
+        return latest_of(versions.intersection(known.versions))
 
     async def _get(
         self, path: str, query_key: str, request: Callable[[], Awaitable[tuple[bytes, Source]]], *, cached_only: bool
@@ -214,6 +275,7 @@ class VersionLists:
                     raise
             # There is no cached answer, and the connection may be even slower, so retry without a timeout.
             return await self._request_upstream(path, query_key, request, math.inf)
+        self._newest_listed.pop(path, None)
         allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, checked))
         if allowed is not checked:
             _, newest = await _parse(path, query_key, allowed)
@@ -255,7 +317,8 @@ class VersionLists:
             allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
             return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
         try:
-            peer_versions = await self._peer_versions(path, tried[-1]) + await self._bucket_versions(path, tried[-1])
+            is_outage = isinstance(tried[-1], Unavailable)
+            peer_versions = await self._remote_versions(path, self._wanted(path, query_key), is_outage=is_outage)
             response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
             self._failures.add(failure)
@@ -286,25 +349,26 @@ class VersionLists:
         assert result.body is not None
         return result.body
 
-    async def _peer_versions(self, path: str, failure: SourceError) -> list[str]:
-        """Return the versions that neighbors can deliver.
+    async def _remote_versions(
+        self, path: str, query: str | None = None, *, kind: FileKind | None = None, is_outage: bool = True
+    ) -> list[str]:
+        """Return the versions whose `kind` of file, by default the `listed_kind`, neighbors or the bucket have.
 
-        Teammates are asked even after a "not found", because an origin may answer that for a private module when
-        credentials are missing.
+        If `query` is given, versions that it does not name may be missing. Teammates are asked for a private module
+        even without an outage, because an origin may answer "not found" when credentials are missing.
         """
-        if self._peers is None:
-            return []
-        if (shared := await self._peers.private_modules.versions(path)) is not None:
-            return shared
-        return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
+        kind = kind or listed_kind(path)
 
-    async def _bucket_versions(self, path: str, failure: SourceError) -> list[str]:
-        """Return the versions that the bucket can deliver. They count as cached, because the disk is only a cache."""
-        bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
-        if bucket is None:
-            return []
-        is_outage = isinstance(failure, Unavailable) or self._upstream.is_offline
-        return await bucket.versions(path, is_last_resort=is_outage)
+        async def collect() -> list[str]:
+            found = None if self._peers is None else await self._peers.private_modules.versions(path, kind, query)
+            if found is None and self._peers is not None and is_outage:
+                found = await self._peers.fetcher.versions(path, kind, query)
+            bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
+            is_last_resort = is_outage or self._upstream.is_offline
+            in_bucket = [] if bucket is None else await bucket.versions(path, is_last_resort=is_last_resort)
+            return [*(found or ()), *in_bucket]
+
+        return await self._remote_lists.get(path, (path, query, kind, is_outage), collect)
 
     async def _apply_rules(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that may not be used. Raises FetchFailed if none is left."""
@@ -394,58 +458,92 @@ class VersionLists:
         If `peer_versions` is None, the client wants to know only what is cached, so the cooldown does not apply.
         """
         await self._write_behind.wait_empty()
-        found = await trio.to_thread.run_sync(self._find_deliverable, path, peer_versions or [])
+        known = await trio.to_thread.run_sync(self._collect_known, path, peer_versions)
         if query_key not in (_LIST, _LATEST):
-            return self._cached_query(path, query_key, found.versions, tried)
-        if peer_versions is not None and found.newest is not None and self._cooldown.covers(path):
-            known = await trio.to_thread.run_sync(sort_versions, found.known)
-            visible = await self._cooldown.old_enough(path, known)
-            if not visible:
-                raise await self._all_hidden(path, query_key, found.newest)
-            hidden = set(known).difference(visible)
-            found = await trio.to_thread.run_sync(self._find_deliverable, path, peer_versions, hidden)
-        if found.denied and not found.known:
-            raise self._all_denied(path, query_key, found.denied)
-        if found.newest is None:
+            return self._cached_query(path, query_key, known, tried)
+        if peer_versions is not None:
+            newest = known.newest
+            known = await self._without_hidden(path, known)
+            if newest is not None and not known.versions and self._cooldown.covers(path):
+                raise await self._all_hidden(path, query_key, newest)
+        if known.denied and not known.versions:
+            raise self._all_denied(path, query_key, known.denied)
+        if not known.available or known.newest is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
-        if found.highest is not None and latest_of([found.newest, found.highest]) != found.newest:
-            hint = f"the latest known version, {found.highest}, is not cached (the latest cached is {found.newest})"
-            advice = f"to use the cached version, run `go get {path}@{found.newest}`"
-            raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint, advice)
-        if query_key == _LIST:
-            return VersionResponse(found.list, SourceKind.STORE)
-        info = FileKey(ModuleVersion(path, found.newest), FileKind.INFO)
-        result = await self._fetcher.get(info, cached_only=found.is_newest_cached)
-        assert result.body is not None
-        return VersionResponse(result.body, SourceKind.STORE)
+        if peer_versions is not None:
+            self._newest_listed[path] = known.newest
+        describe = self._format_list if query_key == _LIST else partial(self._latest_info, path)
+        is_unreadable = bool(known.readable) and known.newest not in known.readable
+        readable = await describe(known.readable) if is_unreadable else None
+        return VersionResponse(await describe(known.versions), SourceKind.STORE, readable=readable)
 
-    def _find_deliverable(self, path: str, peer_versions: list[str], hidden: Collection[str] = ()) -> _Deliverable:
-        """Collect the versions that can be delivered. Blocks for a time that grows with the number of versions."""
+    @staticmethod
+    async def _format_list(versions: Collection[str]) -> bytes:
+        return await trio.to_thread.run_sync(format_list, versions)
+
+    async def _latest_info(self, path: str, versions: Collection[str]) -> bytes:
+        """Return the `.info` of the latest of `versions`. `go` requests the real one next if it is not cached."""
+        newest = await trio.to_thread.run_sync(latest_of, versions)
+        assert newest is not None
+        module = ModuleVersion(path, newest)
+        with suppress(FetchFailed):
+            return (await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)).body or b""
+        return format_info(synthesize_info(module))
+
+    async def _find_known(self, path: str, remote: Collection[str]) -> _Known:
+        """Return the versions that an offline list would have, given those that other machines have."""
+        return await self._without_hidden(path, await trio.to_thread.run_sync(self._collect_known, path, remote))
+
+    async def _without_hidden(self, path: str, known: _Known) -> _Known:
+        """Leave out the versions that the cooldown hides, and those that a hidden or denied version retracts."""
+        if not known.available or not (known.denied or self._cooldown.covers(path)):
+            return known
+        ordered = await trio.to_thread.run_sync(sort_versions, {*known.versions, *known.denied})
+        visible = await self._cooldown.without(path, ordered, known.denied)
+        if visible and self._cooldown.covers(path):
+            visible = await self._cooldown.old_enough(path, visible)
+        return await trio.to_thread.run_sync(known.only, set(visible))
+
+    def _collect_known(self, path: str, remote: Collection[str] | None) -> _Known:
+        """Collect the known versions. Blocks for a time that grows with their number.
+
+        `remote` is None for a client that wants only what is cached. Only the newest listed version is then added.
+        """
         kinds = self._local_files.kinds_by_version(path)
-        cached = complete_versions(path, kinds)
-        # A version counts as known even if only its go.mod is cached, because a build may already require it.
-        highest_seen = self._store.upstream_lists.highest(path)
-        seen = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}
+        readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
+        available = readable | self._local_files.pinned_by_builds(path)
+        seen = {*available, *kinds, *filter(None, [self._store.upstream_lists.highest(path)])}
+        if remote is not None and (saved := self._load(path, _LIST)) is not None:
+            seen.update(line.partition(" ")[0] for line in saved.body.decode().splitlines())
         denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
-        versions = {*cached, *peer_versions}.difference(hidden, denied)
-        newest, known = latest_of(versions), seen.difference(hidden, denied)
-        listed = format_list(versions)
-        return _Deliverable(known, versions, newest, latest_of(known), newest in cached, listed, denied)
+        return _Known(seen, None, available, readable, denied).only(seen.difference(denied))
 
-    def _cached_query(
-        self, path: str, query_key: str, held: Collection[str], tried: list[SourceError]
-    ) -> VersionResponse:
-        """Answer a query with the version that it last resolved to, if that version can be delivered."""
-        saved = self._store.upstream_lists.load_response(path, query_key)
-        if saved is None:
+    def _wanted(self, path: str, query_key: str) -> str | None:
+        """Return the version that a query last resolved to, or else the query. It is None for the newest version."""
+        if query_key in (_LIST, _LATEST):
+            return None
+        saved = self._load(path, query_key)
+        return _strip_prefix(query_key) if saved is None else parse_info(saved.body).version
+
+    def _choose(self, path: str, query: str | None, versions: Collection[str]) -> str | None:
+        """Return the one of `versions` that `query` names, or the latest if it is None."""
+        wanted = None if query is None else self._wanted(path, _query_key(query))
+        return latest_of(version for version in versions if wanted is None or names_version(wanted, version))
+
+    def _cached_query(self, path: str, query_key: str, known: _Known, tried: list[SourceError]) -> VersionResponse:
+        """Answer a query with the version that it last resolved to or that it names, if that is available."""
+        saved = self._load(path, query_key)
+        query = _strip_prefix(query_key)
+        version = self._choose(path, query, known.available) if saved is None else parse_info(saved.body).version
+        if version is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
-        version = parse_info(saved.body).version
         if denied := self._store.policy.unlisted(path, [version]):
             raise self._all_denied(path, query_key, denied)
-        if version not in held:
-            hint = f"{_strip_prefix(query_key)} last resolved to {version}, which is not cached"
+        if version not in known.available:
+            hint = f"{query} last resolved to {version}, which is not cached"
             raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
-        return VersionResponse(saved.body, SourceKind.STORE)
+        body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved.body
+        return VersionResponse(body, SourceKind.STORE)
 
 
 def _add_tags(body: bytes, versions: list[str]) -> bytes:
@@ -458,13 +556,15 @@ def _add_tags(body: bytes, versions: list[str]) -> bytes:
 def _has_directory(result: FetchResult, path: str) -> bool:
     """Return whether the zip has a directory for the import path. Raises OSError, StoreError and ZipRefused."""
     module = result.key.module
-    if result.open is None:
-        return False  # the zip has just arrived and is still in memory
-    descriptor = result.open()
-    try:
-        entries = read_directory(result.size, lambda offset, length: fs.pread(descriptor, offset, length)).data
-    finally:
-        os.close(descriptor)
+    if result.open is None:  # The zip has just arrived and is still in memory.
+        body = result.body or b""
+        entries = read_directory(result.size, lambda offset, length: body[offset : offset + length]).data
+    else:
+        descriptor = result.open()
+        try:
+            entries = read_directory(result.size, partial(fs.pread, descriptor)).data
+        finally:
+            os.close(descriptor)
     return f"{module}{path.removeprefix(module.path)}/".encode() in entries
 
 

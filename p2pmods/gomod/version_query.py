@@ -6,13 +6,14 @@ This follows queryMatcher and CheckAllowed in cmd/go's modload.
 from __future__ import annotations
 
 import contextlib
+import re
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.paths import check_path_major
-from p2pmods.gomod.semver import compare, is_valid, prerelease
+from p2pmods.gomod.semver import compare, is_pseudo_version, is_valid, prerelease
 from p2pmods.gomod.version_list import latest, parse_list
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     ReadMod = Callable[[ModuleVersion], Awaitable[bytes]]
 
 INCOMPATIBLE: Final = "+incompatible"
+_COMMIT_HASH: Final = re.compile("[0-9a-f]{7,64}")
 _COMPARISON_RESULTS: Final = {"": (), "<": (-1,), "<=": (-1, 0), ">=": (0, 1), ">": (1,)}
 
 
@@ -38,6 +40,15 @@ async def resolve_latest(path: str, body: bytes, read_mod: ReadMod) -> str:
     if newest is None:
         raise MalformedData("list", f"{highest} retracts every version")
     return newest
+
+
+def names_version(query: str, version: str) -> bool:
+    """Return whether `query` is the canonical `version`, its tag, or the hash of the commit in a pseudo-version."""
+    tag = version.removesuffix(INCOMPATIBLE)
+    if _COMMIT_HASH.fullmatch(query) and is_pseudo_version(version):
+        commit = tag.rpartition("-")[2]
+        return len(commit) == 12 and commit.startswith(query[:12])
+    return query in (version, tag)
 
 
 def is_list_query(query: str) -> bool:

@@ -131,7 +131,7 @@ def build_fetch(
     )
     return FetchParts(
         fetcher=fetcher,
-        version_lists=VersionLists(sources, local_files, fetcher, failures, cooldown),
+        version_lists=VersionLists(sources, local_files, fetcher, failures, cooldown, core.privacy),
         prefetcher=_build_prefetcher(core, ingest, sources, fetcher, local_files),
         cooldown=cooldown,
         peers=sources.peers,

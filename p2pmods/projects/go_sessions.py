@@ -232,6 +232,7 @@ class GoSessions:
         session.prefix_search = PrefixSearch(
             targets,
             has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
+            is_tool=command.name in ("install", "run"),
             is_listed=partial(_is_listed, ref(session)),
         )
         self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)

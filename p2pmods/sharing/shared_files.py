@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
-from p2pmods.fetch.cache_contents import required_kinds
+from p2pmods.fetch.cache_contents import listed_kind
 from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.version_list import sort_versions
@@ -135,19 +135,18 @@ class SharedFiles:
         return False
 
     def versions(self, path: str) -> list[str]:
-        """Return the versions of a module that may be uploaded, limited to the highest MAX_LISTED_VERSIONS."""
+        """Return the highest MAX_LISTED_VERSIONS versions of a module whose `listed_kind` may be uploaded."""
         if not self._policy.may_ask(path) or not self._policy.is_uploading:
             return []
-        highest = sort_versions(self._local_files.complete_versions(path))[-MAX_LISTED_VERSIONS:]
+        kind = listed_kind(path)
+        cached = (version for version, kinds in self._local_files.kinds_by_version(path).items() if kind in kinds)
+        highest = sort_versions(cached)[-MAX_LISTED_VERSIONS:]
         if self._policy.is_team_module(path):
             return highest  # The requester accepts only versions that have a signed manifest.
-        return [version for version in highest if self._may_upload_all(ModuleVersion(path, version))]
+        return [version for version in highest if self._may_upload(FileKey(ModuleVersion(path, version), kind))]
 
-    def _may_upload_all(self, module: ModuleVersion) -> bool:
-        return all(
-            any(map(self._policy.may_upload, self._store.indexed_copies(FileKey(module, kind))))
-            for kind in required_kinds(module.path)
-        )
+    def _may_upload(self, key: FileKey) -> bool:
+        return any(map(self._policy.may_upload, self._store.indexed_copies(key)))
 
     def cached_metadata(self, request: GetMetadata) -> MetadataBody | None:
         """Return the cached `.info` and `.mod` that may be uploaded, or None if the requested one is missing."""

@@ -68,7 +68,8 @@ class PrefixSearch:
 
     `targets` are the `PATH[@QUERY]` arguments that the command resolves by prefix search, or None if the client is
     not an identified command. `has_fallback` is true if the command's GOPROXY has other entries besides this node.
-    `is_listed` reports whether its go.sum lists a module path, at the given version unless that is None.
+    `is_listed` reports whether its go.sum lists a module path, at the given version unless that is None. `is_tool`
+    is true for `go run` and `go install`.
     """
 
     def __init__(
@@ -76,11 +77,13 @@ class PrefixSearch:
         targets: Iterable[str] | None = None,
         *,
         has_fallback: bool = False,
+        is_tool: bool = False,
         is_listed: Callable[[str, str | None], bool] = lambda _path, _version: False,
     ) -> None:
         self.is_identified = targets is not None
         self.targets = set(map(_parse_target, targets or ()))
         self.has_fallback = has_fallback
+        self._is_tool = is_tool
         self._is_listed = is_listed
         self.requested: BoundedDict[tuple[str, str], float] = BoundedDict(MAX_TRACKED_REQUESTS)
         self.results: BoundedDict[tuple[ProxyStep, str, str], _ProbeResult] = BoundedDict(MAX_TRACKED_REQUESTS)
@@ -94,6 +97,11 @@ class PrefixSearch:
     def is_dependency(self, path: str, version: str | None) -> bool:
         """Report whether the command is known to need this module, so that every upstream must be tried."""
         return (path, version) in self._modules or self._is_listed(path, version)
+
+    def runs_exact_version(self, path: str) -> bool:
+        """Report whether the command runs or installs a tool in this module, at a version that no list decides."""
+        endpoints = [endpoint for target, endpoint in self.targets if f"{target}/".startswith(f"{path}/")]
+        return self._is_tool and bool(endpoints) and LIST not in endpoints
 
     @contextmanager
     def probing(

@@ -238,9 +238,8 @@ async def test_offline_list_does_not_downgrade_when_only_the_newest_go_mod_is_ca
     assert not (tmp_path / "node" / "modules" / WIDGET.path / "@v" / "list").exists()
     async with world.node(offline=True) as node:
         for what in ("@v/list", "@latest"):
-            response = await node.get(f"/{WIDGET.path}/{what}")
-            assert response.status_code == 404
-            assert "v1.5.0" in response.text
+            assert "v1.5.0" in (await node.get(f"/{WIDGET.path}/{what}")).text
+        assert "v1.5.0, is not cached" in (await node.file(newer, "zip")).text
         assert (await node.file(WIDGET, "zip")).status_code == 200
 
 

@@ -124,7 +124,7 @@ async def test_lists_and_queries_skip_denied_versions_online_and_offline(world: 
         assert [(await node.get(path)).json()["Version"] for path in (LATEST, f"{base}v1.info")] == ["v1.1.0"] * 2
         assert REASON in (await node.get(f"{base}main.info")).text
     async with world.node(offline=True) as node:
-        assert await listed(node) == "v1.1.0"
+        assert await listed(node) == "v1.0.0 v1.1.0"
         assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
         configure(world, deny())
         for path in (LIST, LATEST):

@@ -285,7 +285,7 @@ async def test_offline_cached_info_is_used_until_a_tree_head_is_old_enough(world
         assert await listed(node) == "v1.0.0"
 
 
-async def test_offline_list_fails_if_the_newest_visible_version_is_not_cached(world: World) -> None:
+async def test_offline_list_has_the_newest_visible_version_even_if_it_is_not_cached(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     backdate_log(world, days=8)
     publish(world, "v1.2.0")
@@ -295,7 +295,8 @@ async def test_offline_list_fails_if_the_newest_visible_version_is_not_cached(wo
             assert (await node.file(WIDGET, kind)).status_code == 200
         await node.wait_proven()
     async with world.node(cooldown="7d", offline=True) as node:
-        assert "v1.1.0, is not cached" in (await node.get(LIST)).text
+        assert await listed(node) == "v1.0.0 v1.1.0"
+        assert "v1.1.0, is not cached" in (await node.get(LIST.replace("list", "v1.1.0.zip"))).text
 
 
 async def test_each_record_is_looked_up_once(world: World) -> None:

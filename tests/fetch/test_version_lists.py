@@ -83,21 +83,24 @@ async def test_offline_list_contains_the_cached_versions(world: World) -> None:
         assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
 
 
-@pytest.mark.parametrize("path", [LIST, LATEST])
-async def test_offline_error_names_the_newest_known_and_the_newest_cached_version(world: World, path: str) -> None:
+@pytest.mark.parametrize("failure", ["offline", "deleted"])
+async def test_newest_known_version_is_listed_and_its_zip_names_the_newest_cached(world: World, failure: str) -> None:
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
         await download(node, WIDGET)
-        for online_path in (LIST, LATEST):
-            assert "v1.1.0" in (await node.get(online_path)).text
-    async with world.node(offline=True) as node:
-        response = await node.get(path)
-        assert response.status_code == 404
-        assert "v1.1.0" in response.text
-        assert "v1.0.0" in response.text
-        session = await node.control("POST", "sessions", {})
-        assert (await node.get(f"/{session['token']}{path}")).status_code == 503
+        assert "v1.1.0" in (await node.get(LIST)).text
+    world.upstream.fault("", faults.status(404))
+    async with world.node(offline=failure == "offline") as node:
+        assert (await node.get(LIST)).text == "v1.0.0\nv1.1.0\n"
+        assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
+        token = (await node.control("POST", "sessions", {}))["token"]
+        for kind in FileKind:
+            response = await node.get(f"/{token}/{WIDGET.path}/@v/v1.1.0.{kind.value}")
+            # After a 404 for the `.info` file, `go list -m -u all` goes on.
+            assert response.status_code == (503 if failure == "offline" else 404)
+            assert "v1.1.0, is not cached" in response.text
+            assert f"`go get {WIDGET}`" in response.text
         assert (await node.file(WIDGET, "zip")).status_code == 200
 
 
@@ -131,21 +134,17 @@ async def test_deleted_repository_still_lists_its_cached_versions(world: World) 
         assert (response.status_code, response.text) == (200, "v1.0.0\n")
 
 
-@pytest.mark.parametrize("path", [LIST, LATEST])
-async def test_deleted_module_whose_newest_version_is_not_cached_is_not_found(world: World, path: str) -> None:
-    world.publish()
-    world.publish(NEWER)
+async def test_offline_query_finds_a_cached_version_by_its_commit_or_tag(world: World) -> None:
+    commit = world.publish(ModuleVersion(WIDGET.path, "v1.0.1-0.20240102030405-abcdef012345"))
+    old_style = world.publish(ModuleVersion(WIDGET.path, "v2.0.0+incompatible"))
     async with world.node() as node:
-        await download(node, WIDGET)
-        await node.get(LIST)
-        backdate(node, "list")
-        world.upstream.fault("", faults.status(404))
-        session = await node.control("POST", "sessions", {})
-        response = await node.get(f"/{session['token']}{path}")
-        # On a 404, `go` keeps its version. A 503 would abort `go list -m -u all`, and a 200 would downgrade.
-        assert response.status_code == 404
-        assert "v1.1.0, is not cached" in response.text
-        assert f"`go get {WIDGET}`" in response.text
+        await download(node, commit, old_style)
+    queries = {"abcdef0": commit, "abcdef012345" + "6" * 28: commit, "v2.0.0": old_style}
+    async with world.node(offline=True) as node:
+        for query, module in queries.items():
+            assert (await node.get(f"/{WIDGET.path}/@v/{query}.info")).json()["Version"] == module.version
+        for query in ("abc", "abcdef1", "bcdef012345", "v2.0.1", "main"):
+            assert (await node.get(f"/{WIDGET.path}/@v/{query}.info")).status_code == 404
 
 
 async def test_branch_falls_back_to_its_last_version_only_if_that_is_cached(world: World) -> None:

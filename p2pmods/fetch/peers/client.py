@@ -24,8 +24,6 @@ from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiting_clients import has_waiting_client
 from p2pmods.config.machine_labels import short_id
 from p2pmods.errors import (
-    InvalidPath,
-    InvalidVersion,
     P2pmodsError,
     PeerError,
     SourceError,
@@ -33,7 +31,9 @@ from p2pmods.errors import (
     SumdbError,
     Unavailable,
 )
+from p2pmods.fetch.cache_contents import listed_kind
 from p2pmods.fetch.peers.by_hash import receive_by_hash
+from p2pmods.fetch.peers.claimed_versions import select_claimed
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
@@ -307,13 +307,18 @@ class PeerFetcher:
         spool.discard()
         return result
 
-    async def versions(self, path: str) -> list[str]:
-        """Return the versions of a module that neighbors can deliver and that are in the checksum database."""
-        listed: dict[ModuleVersion, None] = {}
-        for mesh in self.directories(path):
-            for version in await mesh.version_lists.ask(path):
-                with suppress(InvalidPath, InvalidVersion):
-                    listed[ModuleVersion(path, version)] = None
+    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str]:
+        """Return the versions of a module that are in the checksum database and whose `kind` of file peers have.
+
+        See `select_claimed` for `query`.
+        """
+        await self.wait_warmed_up()
+        meshes = self.directories(path)
+        claimed = [version for mesh in meshes for version in await mesh.version_lists.ask(path)]
+        listed = select_claimed(path, claimed, query, self._limits.max_listed_versions)
+        if kind is not listed_kind(path):
+            keys = [FileKey(module, kind) for module in listed]
+            listed = list({key.module for mesh in meshes for key in await mesh.lookups.locate_all(keys)})
         proven: list[str] = []
 
         async def prove(module: ModuleVersion) -> None:
@@ -324,7 +329,7 @@ class PeerFetcher:
 
         with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
-                for module in list(listed)[: self._limits.max_listed_versions]:
+                for module in listed:
                     nursery.start_soon(prove, module)
         return proven
 

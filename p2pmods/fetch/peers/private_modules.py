@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError, Unavailable
+from p2pmods.errors import MalformedData, Refused, SourceError, Unavailable
 from p2pmods.fetch.peers.by_hash import receive_by_hash
+from p2pmods.fetch.peers.claimed_versions import select_claimed
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import synthesized_info
 from p2pmods.trust.evidence import Source, SourceKind
 
@@ -144,25 +145,25 @@ class PrivateModuleFetcher:
         await self._manifests.record_from_teammate(mod, expected.h1)
         return result
 
-    async def versions(self, path: str) -> list[str] | None:
-        """Return the versions that teammates can deliver and have signed, or None if no team shares this path."""
+    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str] | None:
+        """Return the versions that teammates have and whose `kind` of file is signed, or None if no team shares them.
+
+        Copies count, and this accepts no manifest. See `select_claimed` for `query`.
+        """
         mesh = self.mesh_for(path)
         if mesh is None:
             return None
-        listed = []
-        for version in await mesh.version_lists.ask(path):
-            with suppress(InvalidPath, InvalidVersion):
-                listed.append(ModuleVersion(path, version).version)
+        await mesh.zip_claims.wait_warmed_up()
+        listed = select_claimed(path, await mesh.version_lists.ask(path), query, self._limits.max_listed_versions)
         signed: list[str] = []
 
-        async def check_signed(version: str) -> None:
+        async def check_signed(key: FileKey) -> None:
             with suppress(Refused):
-                key = FileKey(ModuleVersion(path, version), FileKind.ZIP)
-                if await self._manifests.expected_hash(mesh, key, is_requested=False) is not None:
-                    signed.append(version)
+                if await self._manifests.expected_hash(mesh, key, is_requested=False, with_copies=True) is not None:
+                    signed.append(key.module.version)
 
         with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
-                for version in listed[: self._limits.max_listed_versions]:
-                    nursery.start_soon(check_signed, version)
+                for module in listed:
+                    nursery.start_soon(check_signed, FileKey(module, kind))
         return signed
