@@ -174,7 +174,7 @@ class Copier:
         )
         for key in missing:
             if key.kind is FileKind.ZIP:
-                await self._copy_zip(mesh, key, holders.get(key, []), max_size)
+                await self._copy_nearest_zip(mesh, key, holders.get(key, []), max_size)
                 self.zips_copied += 1
 
     def _is_cached(self, mesh: Mesh, key: FileKey) -> bool:
@@ -212,6 +212,14 @@ class Copier:
         is_public = any(mesh.policy.is_public for mesh in self._meshes())
         if is_public and self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
             await self._peer_sumdb.start(module).wait()
+
+    async def _copy_nearest_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder], max_size: float) -> None:
+        """Copy a zip, over a VPN only if no other provider delivers it."""
+        nearby = [holder for holder in holders if not mesh.policy.is_over_vpn(holder.node)]
+        if nearby and nearby != holders:
+            with suppress(PeerError):
+                return await self._copy_zip(mesh, key, nearby, max_size)
+        return await self._copy_zip(mesh, key, holders, max_size)
 
     async def _copy_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder], max_size: float) -> None:
         holders = [holder for holder in holders if holder.size <= max_size]

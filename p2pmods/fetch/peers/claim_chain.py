@@ -10,29 +10,31 @@ later swarms, and the waits cannot form a cycle. Swarms without peers are skippe
 
 A zip that comes from the peers of a later swarm is passed on only after it has been verified. Otherwise, a stranger
 could get this node banned by its teammates.
+
+A teammate behind a VPN is slower than the upstream, so the chain passes over it at first. If the upstream then fails,
+a second round of claims accepts it.
 """
 
 from __future__ import annotations
 
 from contextlib import ExitStack
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from p2pmods.errors import PeerError
+import trio
+
+from p2pmods.errors import PeerError, SourceError
 from p2pmods.fetch.peers.client import HeldLease, none_on_internal_error, report_progress
 from p2pmods.mesh.directory.keys import key_of_file
-from p2pmods.protocol.directory.claimant import GoUpstream
+from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, StreamFromFetcher
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import Holding
+from p2pmods.upstream.errors import PolicyRefusal
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    import trio
-
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.errors import SourceError
     from p2pmods.fetch.peers.client import PeerFetcher
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.fetch_result import FetchResult
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.directory.zip_claim import ClaimDriver
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
+    from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 
     # The zip, and the file through which peers read it if this node downloaded it from the upstream under a lease.
     Obtained = tuple[FetchResult, IncomingFile | None]
@@ -60,11 +63,36 @@ class ClaimChain:
     download: Callable[[Spool, IncomingFile | None], Awaitable[FetchResult]]
     upstream_error: Callable[[], SourceError | None]
     on_peer_source: Callable[[], None]
+    _passed_over: set[str] = field(default_factory=set)  # teammates behind a VPN that may have the zip
 
     async def run(self, meshes: Sequence[Mesh]) -> FetchResult:
         """Claim the zip in `meshes`, in that order. Raises SourceError if the upstream fails."""
-        obtained: Obtained = await self.nursery.start(self._claim, meshes, ())
+        try:
+            return await self._run_round([mesh for mesh in meshes if not self._is_behind_vpn(mesh)])
+        except SourceError as error:
+            if not self._passed_over or isinstance(error, PolicyRefusal):
+                raise
+        return await self._run_round([mesh for mesh in meshes if not mesh.policy.is_public])
+
+    async def _run_round(self, meshes: Sequence[Mesh]) -> FetchResult:
+        obtained: Obtained
+        if meshes:
+            obtained = await self.nursery.start(self._claim, meshes, ())
+        else:
+            obtained = await self._download((), ExitStack())
         return obtained[0]
+
+    def _is_behind_vpn(self, mesh: Mesh) -> bool:
+        """Return whether the chain passes over every linked teammate, so that a claim would only cost time."""
+        linked = mesh.links.linked()
+        return bool(linked) and all(self._passes_over(mesh, node) for node in linked)
+
+    def _passes_over(self, mesh: Mesh, node: str) -> bool:
+        """Return whether to prefer the upstream to `node`, and remember it for the second round."""
+        is_avoided = self.upstream_error() is None and mesh.policy.is_over_vpn(node)
+        if is_avoided:
+            self._passed_over.add(node)
+        return is_avoided
 
     async def _claim(
         self, meshes: Sequence[Mesh], earlier: Sequence[HeldLease], *, task_status: trio.TaskStatus[Obtained]
@@ -103,15 +131,38 @@ class ClaimChain:
                         )
                     else:
                         self.on_peer_source()
-                        on_progress = partial(_keep_peers_waiting, earlier)
-                        result = await none_on_internal_error(
-                            self.peers.receive_zip(mesh, self.key, source, claim, buffer, on_progress)
-                        )
+                        result = await none_on_internal_error(self._receive(mesh, source, claim, buffer, earlier))
                         if result is None:
                             raise PeerError("", "failed to process its response")
                         unused.pop_all()
                 if result is not None:
                     return result, incoming
+
+    async def _receive(
+        self,
+        mesh: Mesh,
+        source: FetchFrom | StreamFromFetcher,
+        claim: ClaimDriver,
+        buffer: PieceBuffer,
+        earlier: Sequence[HeldLease],
+    ) -> FetchResult:
+        """Download the zip from the peers in `source` that the chain does not pass over. Raises PeerError."""
+
+        def on_progress() -> None:
+            _keep_peers_waiting(earlier)
+            if any(self._passes_over(mesh, node) for node in _senders(source)):  # Only a link reveals a VPN.
+                attempt.cancel()
+
+        while True:
+            nearby = {node for node in _senders(source) if not self._passes_over(mesh, node)}
+            if not nearby:
+                if isinstance(source, StreamFromFetcher):
+                    claim.abandon()  # A complaint would take the lease from a fetcher that does nothing wrong.
+                raise PeerError("", "it is available only over a VPN")
+            if isinstance(source, FetchFrom):
+                source = replace(source, holders=tuple(item for item in source.holders if item.node in nearby))
+            with trio.CancelScope() as attempt:
+                return await self.peers.receive_zip(mesh, self.key, source, claim, buffer, on_progress)
 
     async def _pass_on(
         self, meshes: Sequence[Mesh], earlier: Sequence[HeldLease], own: Sequence[HeldLease]
@@ -130,6 +181,10 @@ class ClaimChain:
         spool = self.new_spool()
         incoming = sharing.enter_context(self.peers.stream_to_peers(self.key, leases, spool))
         return await self.download(spool, incoming), incoming
+
+
+def _senders(source: FetchFrom | StreamFromFetcher) -> list[str]:
+    return [holder.node for holder in source.holders] if isinstance(source, FetchFrom) else [source.download.fetcher]
 
 
 def _keep_peers_waiting(leases: Sequence[HeldLease]) -> None:
