@@ -369,8 +369,8 @@ class Config:
         ),
         unset="all interfaces, on the port saved in `DATA/peer.port`, otherwise 3071, otherwise a free port",
         meaning="The node listens for peers on this `HOST:PORT`, over TCP and UDP. `:PORT` means all interfaces, and "
-        "port 0 picks a free port. VPN, bridge and container interfaces are used only if this setting or `peers` has "
-        "an address on them.",
+        "port 0 picks a free port. Bridge and container interfaces, and VPNs outside a team, are used only if this "
+        "setting or `peers` has an address on them.",
     )
     peers: tuple[Address, ...] = setting(
         values.parse_peers,
@@ -401,12 +401,13 @@ class Config:
         option=Flag(
             "--upload-limit", "RATE", "Limit uploads to peers, per second: 50Mbit, 6MB, 'auto' or 'off'.", "auto"
         ),
-        unset="`auto`: unlimited on a wired connection and 50 Mbit/s on Wi-Fi; no uploads on a battery below 50%, on "
-        "a metered connection, or over a VPN whose address is not in `peer_listen`",
+        unset="`auto`: unlimited on a wired connection, 50 Mbit/s on Wi-Fi, and 10 Mbit/s to teammates over a VPN "
+        "whose address is not in `peer_listen`; no uploads on a battery below 50%, on a metered connection, or to "
+        "the public swarm over such a VPN",
         meaning="This is the maximum rate of uploads to peers, per second. The lowest allowed value is 64 kB, and "
         "`off` removes the limit. Write bits as `50Mbit`, `50Mb` or `50Mbps` and bytes as `6MB` (the ambiguous `6mb` "
         "is read as bytes, with a warning). With an explicit rate, the node also uploads on a low battery, on a "
-        "metered connection and over VPNs.",
+        "metered connection and to the public swarm over VPNs.",
     )
     metered: bool | None = setting(  # None means that the system decides.
         values.parse_bool_or_auto,
