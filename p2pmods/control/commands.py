@@ -25,6 +25,7 @@ from p2pmods.control.refusal_report import refusals_report
 from p2pmods.control.store_reports import held_report, refused_report, why_report
 from p2pmods.control.team_commands import edit_team
 from p2pmods.errors import BadRequest, InvalidPath, InvalidVersion, MalformedData, UserError, printable
+from p2pmods.gocmd.build_mode import BuildMode
 from p2pmods.gomod.h1 import GoSum, parse_go_sum
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
@@ -180,7 +181,7 @@ async def _refusals(node: CommandTarget, request: CommandRequest) -> RefusalsRep
 
 @command("GET", "projects")
 async def _projects(node: CommandTarget, _request: CommandRequest) -> ProjectsReport:
-    return await node.commands.in_project_thread(node.commands.projects.report)
+    return await trio.to_thread.run_sync(node.commands.projects.report)
 
 
 @command("POST", "projects")
@@ -198,7 +199,7 @@ async def _edit_projects(node: CommandTarget, request: CommandRequest) -> object
     if node.commands.privacy is not None and settings.private:
         await trio.to_thread.run_sync(node.commands.privacy.remember, settings.private)
     record = partial(projects.add, is_local=body.get("local") is True) if action == "add" else projects.use
-    await node.commands.in_project_thread(partial(record, directory, settings, needs))
+    await node.commands.in_project_thread(partial(record, directory, settings, needs, parse_build_mode(body)))
     return {"project": directory}
 
 
@@ -352,6 +353,14 @@ def parse_private_lists(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
     except ValueError as error:
         raise BadRequest(str(error)) from error
     return lists
+
+
+def parse_build_mode(body: dict[str, Any]) -> BuildMode | None:
+    """Parse how the project in `body` is built. An older command does not say. Raises BadRequest."""
+    try:
+        return None if body.get("mode") is None else BuildMode.from_json(body["mode"])
+    except ValueError as error:
+        raise BadRequest(f"invalid request: {error}") from error
 
 
 async def parse_sums(body: dict[str, Any]) -> GoSum | None:

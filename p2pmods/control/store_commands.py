@@ -58,7 +58,7 @@ class StoreCommands:
         self._build_status = build_status
         self.is_scanned = is_scanned
         self.projects = projects
-        self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up all threads.
+        self._project_threads = trio.CapacityLimiter(64)  # A blocked directory must not use up the store's threads.
         self.project_summary: ProjectsSummary | None = None  # as of the last `count_held`
         self.bucket_url: str | None = None  # set by a running node that has a bucket
         self.cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown  # likewise
@@ -74,8 +74,8 @@ class StoreCommands:
         return self.privacy is not None and not self.privacy.may_ask_sumdb(path)
 
     async def in_project_thread(self, work: Callable[[], T]) -> T:
-        """Call a function that looks at the projects' directories, and so may block indefinitely."""
-        return await trio.to_thread.run_sync(work, limiter=self._project_thread, abandon_on_cancel=True)
+        """Call a function that looks at a project's directory, and so may block indefinitely."""
+        return await trio.to_thread.run_sync(work, limiter=self._project_threads, abandon_on_cancel=True)
 
     async def count_held(self) -> None:
         """Count the cache's contents in a thread, so that a report built right afterward does not block."""

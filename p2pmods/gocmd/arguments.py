@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
 from contextlib import suppress
-from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -86,17 +86,25 @@ class GoCommand:
         is_about_modules = self.name == "mod download" or (self.name == "list" and "m" in self.flags)
         return not (is_about_modules and self.targets and "all" not in self.targets)
 
+    @property
+    def gowork(self) -> str:
+        """The value of GOWORK that is in effect for this command."""
+        return "off" if self.name in _WITHOUT_WORKSPACE else self.settings.get("GOWORK") or "auto"
+
     def find_files(self) -> GoFiles | None:
         """Return the files of the command's project, or None. Raises UserError if a go.work cannot be read."""
         has_version = any("@" in target and not target.startswith(".") for target in self.targets)
         if (has_version and self.name in ("install", "run")) or not self.directory.is_dir():
             return None
-        work = "off" if self.name in _WITHOUT_WORKSPACE else self.settings.get("GOWORK", "")
-        files = find_go_files(self.directory, {"GOWORK": work or "auto"})
-        if files is None or not self.flags.get("modfile", "").endswith(".mod"):
-            return files
-        modfile = self.directory / self.flags["modfile"]
-        return replace(files, mods=(modfile,), sums=tuple(filter(Path.is_file, [modfile.with_suffix(".sum")])))
+        files = find_go_files(self.directory, {"GOWORK": self.gowork})
+        name = self.flags.get("modfile", "")
+        modfile = self.directory / name if name.endswith(".mod") else None
+        return None if files is None else files.with_flags(modfile, self.flags.get("mod", ""))
+
+
+def plain_build(directory: Path) -> GoCommand:
+    """Return the `go build` that this process's environment would run in `directory`."""
+    return GoCommand(directory.absolute(), ["build"], os.environ)
 
 
 def split_goflags(text: str) -> list[str]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import stat
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
 # Bytes read from the first line of modules.txt, as in modload.modulesTextIsForWorkspace.
 _MAX_HEADER_LENGTH: Final = 512
+_BEFORE_AUTOMATIC_VENDORING: Final = re.compile(r"1\.(1[0-3]|[0-9])(?![0-9])")  # `go` lines
 MAX_USES: Final = 1000  # modules in one go.work
 
 
@@ -38,12 +41,22 @@ class GoFiles:
     """The paths of a project's go.work, go.mod and go.sum files.
 
     `work` is None outside a workspace. `mods` and `sums` contain only files that exist. In a workspace they follow
-    the order of its `use` directives, and `sums` starts with go.work.sum.
+    the order of its `use` directives, and `sums` starts with go.work.sum. `module_root` is the directory of
+    the go.mod that `-modfile` replaces, and `mod_flag` is the value of `-mod`.
     """
 
     work: Path | None
     mods: tuple[Path, ...]
     sums: tuple[Path, ...]
+    module_root: Path | None = None
+    mod_flag: str = ""
+
+    def with_flags(self, modfile: Path | None, mod_flag: str) -> GoFiles:
+        """Return the files of a command that has these values of `-modfile` and `-mod`."""
+        if modfile is None or self.work is not None:  # `go` rejects `-modfile` in a workspace.
+            return replace(self, mod_flag=mod_flag)
+        sums = tuple(filter(Path.is_file, [modfile.with_suffix(".sum")]))
+        return GoFiles(None, (modfile,), sums, self.directory, mod_flag)
 
     @property
     def root(self) -> Path:
@@ -51,9 +64,16 @@ class GoFiles:
         return self.work or (self.mods or self.sums)[0]
 
     @property
+    def directory(self) -> Path:
+        """The directory of the workspace or of the main module."""
+        return self.module_root or self.root.parent
+
+    @property
     def is_vendored(self) -> bool:
-        """Whether the dependencies are in `vendor/`, which the `go` command prefers."""
-        return self.root.name != "go.sum" and is_vendored(self.root)
+        """Whether the dependencies are in `vendor/`, which the `go` command prefers unless `-mod` is set."""
+        if self.mod_flag:
+            return self.mod_flag == "vendor"
+        return self.root.name != "go.sum" and is_vendored(self.root, self.directory)
 
     def read(self, limit: int = MAX_GO_MOD) -> Project:
         """Read and parse the files. Raises UserError if one is unreadable or a go.mod exceeds `limit` bytes."""
@@ -105,21 +125,23 @@ class Project:
 
     @property
     def directory(self) -> str | None:
-        """The directory under which a node records the project, or None if it is vendored or uses `-modfile`."""
-        is_known = not self.files.is_vendored and self.files.root.name in ("go.mod", "go.work")
-        return str(self.files.root.parent) if is_known else None
+        """The directory under which a node records the project, or None if it is vendored or has no go.mod."""
+        return str(self.files.directory) if self.mods and not self.files.is_vendored else None
 
 
-def is_vendored(root: Path) -> bool:
-    """Return whether `go` by default uses the `vendor/` directory next to this go.mod or go.work.
+def is_vendored(root: Path, directory: Path | None = None) -> bool:
+    """Return whether `go` by default uses `vendor/` with this go.mod or go.work (modload.setDefaultBuildMod).
 
     A directory from `go mod vendor` is ignored in a workspace, and one from `go work vendor` is ignored outside a
-    workspace.
+    workspace. `directory` is the project's, and defaults to that of `root`.
     """
+    vendor, header = (directory or root.parent) / "vendor", b""
     try:
-        with open_for_reading(root.parent / "vendor" / "modules.txt") as file:
+        if not vendor.is_dir() or _BEFORE_AUTOMATIC_VENDORING.match(load_go_mod(root).go or "1.0"):
+            return False
+        with suppress(FileNotFoundError), open_for_reading(vendor / "modules.txt") as file:
             header = file.readline(_MAX_HEADER_LENGTH)
-    except OSError:
+    except (OSError, UserError):
         return False
     is_for_work = header.startswith(b"## ") and b"workspace" in map(bytes.strip, header[3:].split(b";"))
     return is_for_work == (root.suffix == ".work")

@@ -21,6 +21,7 @@ from p2pmods.fetch.upstream_block_check import PolicyCheck
 from p2pmods.fetch.version_cooldown import Cooldown
 from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals
+from p2pmods.projects.follower import Follower
 from p2pmods.projects.registry import Projects
 from p2pmods.projects.reports import ProjectReports
 
@@ -138,7 +139,9 @@ def build_fetch(
         local_files=local_files,
         failures=failures,
         projects=projects,
-        project_reports=ProjectReports(projects, store, local_files),
+        project_reports=ProjectReports(
+            projects, Follower(projects, context.environ, limits.projects), store, local_files
+        ),
         policy_check=policy_check,
         withdrawals=withdrawals,
     )

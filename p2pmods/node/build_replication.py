@@ -108,7 +108,6 @@ def _add_keeper(
     upstream: UpstreamParts,
     fetch: FetchParts,
 ) -> None:
-    from p2pmods.projects.follower import Follower
     from p2pmods.replication.keeper import Keeper
 
     def sources() -> frozenset[str]:
@@ -129,7 +128,8 @@ def _add_keeper(
         limits=limits,
     )
     reports.replication = partial(_report, parts, keeper, context, core)
-    parts.tasks |= {"following projects": Follower(fetch.projects, context.environ, limits).run}
+    fetch.projects.is_followed = True
+    parts.tasks |= {"following projects": reports.follower.run}
     parts.tasks |= {"keeping projects": keeper.run}
 
 

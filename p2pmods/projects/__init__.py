@@ -4,7 +4,7 @@ A session holds what the node knows about one command (`sessions.py`, `session_s
 for each local `go` process that connects, using `client_process.py` and `project_read_threads.py`.
 `build_watcher.py` finds the builds that never connect, using `build_processes.py` and `build_start_detector.py`.
 
-Both add projects to `registry.py`. `follower.py` keeps their needs up to date, using `required_files.py` for a
+Both add projects to `registry.py`. `follower.py` keeps their needs up to date, using `working_tree.py` for a
 working tree and `commits.py` for fetched commits. `inventory.py` knows which needed files the node has, and
 `reports.py` reports on them. `p2pmods.replication` fetches the rest.
 """

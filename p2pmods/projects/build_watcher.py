@@ -152,7 +152,7 @@ class BuildWatcher:
         urls = list(filter(self._addresses.matches, proxies)) if build.is_local else []
         # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
         if urls and self.project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
-            tasks.start_soon(self._go_sessions.record_build, build.command)
+            tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
         if period is not None:
             self._cache.history.add(period)
         if period is not None or urls:

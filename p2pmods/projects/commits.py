@@ -64,10 +64,6 @@ class Repository:
                 return cls(top, git_dir, git_dir / _read_pointer(git_dir / "commondir"))
         return None
 
-    def rebase_markers(self) -> list[Path]:
-        """Return the directories that show a rebase in progress, if there is one. Blocks."""
-        return list(filter(os.path.exists, [self.git_dir / "rebase-merge", self.git_dir / "rebase-apply"]))
-
     def watched_files(self, refs: Iterable[str]) -> list[Path]:
         """Return the files and directories of which one changes after a fetch, a commit or a change of branch.
 

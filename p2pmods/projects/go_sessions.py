@@ -25,14 +25,16 @@ import trio
 
 from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.config.private_lists import lists_from_go_env
-from p2pmods.errors import P2pmodsError, UserError, printable
+from p2pmods.errors import P2pmodsError, printable
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
+from p2pmods.gocmd.build_mode import BuildMode
 from p2pmods.gocmd.project import read_sums
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.h1 import GoSum
 from p2pmods.projects.client_process import (
     GoProcesses,
     find_process_using_token,
+    go_executable,
     has_fallback,
     is_alive,
     parent_editor,
@@ -42,6 +44,7 @@ from p2pmods.projects.project_read_threads import ProjectReader
 from p2pmods.projects.registry import BuildSettings, Needs
 from p2pmods.projects.session_stats import SessionStats
 from p2pmods.projects.sessions import Access, Session
+from p2pmods.projects.working_tree import needs_of
 from p2pmods.store.datadir.node_leases import NodeLease
 from p2pmods.upstream.prefix_search import PrefixSearch
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
@@ -49,6 +52,7 @@ from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
+    from pathlib import Path
 
     from psutil import Process
 
@@ -217,7 +221,7 @@ class GoSessions:
         )
         if found is None:
             return None
-        session, command, editor = found
+        session, command, program, editor = found
         session.falls_back = has_fallback(command, node)
         await self._registry.end_finished(lambda other: other.private not in ((), session.private))
         self._registry.add(session)
@@ -235,13 +239,13 @@ class GoSessions:
             is_tool=command.name in ("install", "run"),
             is_listed=partial(_is_listed, ref(session)),
         )
-        self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)
+        self._nursery.start_soon(self._read_project, session, command, program, plan, has_go_sum)
         await self._project_reader.wait_briefly(command.directory, has_go_sum)
         self._sessions[process, run_session] = session  # Only now may the process's other connections proceed.
         return session
 
     async def _read_project(
-        self, session: Session, command: GoCommand, plan: PrefetchPlan, has_go_sum: trio.Event
+        self, session: Session, command: GoCommand, program: Path | None, plan: PrefetchPlan, has_go_sum: trio.Event
     ) -> None:
         """Give the session its go.sum, even if that arrives after its first requests, and then plan the prefetch."""
         read = partial(self._project_reader.read, command.directory)
@@ -255,15 +259,15 @@ class GoSessions:
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
         with trio.move_on_after(self._limits.session_poll_interval):
             await plan.head_start_over.wait()
-        plan.expect(
-            await read(partial(self._required_files, session, command, files if command.loads_project else None))
-            or []
-        )
+        required = None
+        if files is not None and command.loads_project:
+            required = await read(partial(self._required_files, session, command, program, files))
+        plan.expect(required or [])
 
     def _read_process(
         self, process: Process, run_session: Session | None
-    ) -> tuple[Session, GoCommand, str | None] | None:
-        """Return a new session, the command, and the editor that started it, if any. Blocks.
+    ) -> tuple[Session, GoCommand, Path | None, str | None] | None:
+        """Return a new session, the command, its executable, and the editor that started it, if any. Blocks.
 
         The session gets its private patterns and credentials from the command's environment. Return None if the
         process has exited or the node itself started it.
@@ -273,6 +277,7 @@ class GoSessions:
             if run_session is not None and run_session.client_env is not None
             else self._environ
         )
+        program = go_executable(process)
         command = read_go_command(process, parent_environ)
         if command is None or self._is_own_command(command):
             return None
@@ -295,41 +300,50 @@ class GoSessions:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run_session else {**credentials, **command.environment}
                 session.client_env = ClientEnvironment(environ, self._privacy.private_for_client(session.private))
-        return session, command, parent_editor(process)
+        return session, command, program, parent_editor(process)
 
-    def _required_files(self, session: Session, command: GoCommand, files: GoFiles | None) -> list[FileKey]:
+    def _required_files(
+        self, session: Session, command: GoCommand, program: Path | None, files: GoFiles
+    ) -> list[FileKey]:
         """Return the files that the project needs, and add it to the known projects. Blocks.
 
         Return an empty list unless its go.mod files could be read completely, because they may replace modules with
         private ones.
         """
-        with suppress(P2pmodsError, OSError):
-            project = None if files is None else files.read(MAX_GO_MOD_BYTES)
-            if project is not None and project.mods and all(mod.module_path for mod in project.mods):
-                with suppress(UserError):  # It is too large to keep.
-                    needs = Needs.of(project.sums, project.selected) if project.directory else None
-                    self._use_project(command, project.files, session.private, needs)
-                return project_files(project.sums, project.required)
-        return []
+        required: list[FileKey] = []
+        needs = None
+        with suppress(P2pmodsError, OSError):  # The follower reports a project that is unreadable or too large.
+            project = files.read(MAX_GO_MOD_BYTES)
+            if project.mods and all(mod.module_path for mod in project.mods):
+                required = project_files(project.sums, project.required)
+                needs = needs_of(project)
+        with suppress(OSError):
+            self._use_project(command, program, files, session.private, needs)
+        return required
 
-    async def record_build(self, command: GoCommand) -> None:
+    async def record_build(self, command: GoCommand, program: Path) -> None:
         """Add the project of a command that compiles. With a warm module cache, it never connects to the node."""
         if not self._is_own_command(command):
-            await self._project_reader.read(command.directory, partial(self._record_build, command))
+            await self._project_reader.read(command.directory, partial(self._record_build, command, program))
 
-    def _record_build(self, command: GoCommand) -> None:
+    def _record_build(self, command: GoCommand, program: Path) -> None:
         with suppress(P2pmodsError, OSError):
             if (files := command.find_files()) is not None:
                 private = tuple(filter(None, [lists_from_go_env(command.settings)]))
                 self._privacy.remember(private)
-                self._use_project(command, files, private, None)
+                self._use_project(command, program, files, private, None)
 
     def _use_project(
-        self, command: GoCommand, files: GoFiles, private: tuple[PrivateLists, ...], needs: Needs | None
+        self,
+        command: GoCommand,
+        program: Path | None,
+        files: GoFiles,
+        private: tuple[PrivateLists, ...],
+        needs: Needs | None,
     ) -> None:
-        if files.root.name in ("go.mod", "go.work"):
+        if files.root.suffix != ".sum":
             settings = BuildSettings(private, command.settings.get("GOTOOLCHAIN", ""))
-            self._projects.use(str(files.root.parent), settings, needs)
+            self._projects.use(str(files.directory), settings, needs, BuildMode.of(command, files, program))
 
     def _is_own_command(self, command: GoCommand) -> bool:
         """Return whether the node itself started the command."""

@@ -33,10 +33,11 @@ class ProjectLimits:
     """Limits for the list of projects, and for the background work that follows and replicates them."""
 
     project_ttl: float = 30 * 86400.0  # after its last use, for a project that was not added by hand
-    max_projects: int = 250  # beyond this, the least recently used one is forgotten
+    max_projects: int = 250  # beyond this, a deleted one or else the least recently used one is forgotten
     max_removed: int = 1000  # removed directories that are remembered
     follow_interval: float = 15.0  # between checks of each project's go.mod, go.sum and Git refs
-    read_timeout: float = 30.0  # for a check of the directories, for reading one project, and for one `git` command
+    directory_timeout: float = 2.0  # for reading one working tree, after which it is reported as not responding
+    read_timeout: float = 30.0  # for one `git` command
     reread_interval: float = 900.0  # between attempts to read a project that is unchanged but could not be read
     # Between searches for builds that use an unwatched temporary directory, and, without inotify, between checks of
     # the watched ones. The shared build cache has shorter intervals of its own.

@@ -6,21 +6,27 @@ thread cannot be interrupted, so each directory gets one thread at a time, and n
 
 from __future__ import annotations
 
+import threading
+import time
+from collections import deque
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakValueDictionary
 
 import trio
 
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.supervision import error_boundary
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from p2pmods.projects.limits import SessionLimits
 
 T = TypeVar("T")
+
+_STALL_DURATION: Final = 0.1  # seconds without progress after which more threads take over the other directories
 
 
 @dataclass(eq=False)
@@ -63,3 +69,45 @@ class ProjectReader:
                 await done.wait()
             if state.lock.locked() and state.reads_finished == before:
                 state.is_stuck = True
+
+
+class DirectoryVisitor:
+    """Visits many directories, of which any number may block. One thread does that while none of them blocks.
+
+    A directory counts as stuck when its visit has taken `timeout` seconds. It is skipped until that visit ends.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        self._timeout = timeout
+        self._changed = threading.Condition()
+        self._deadlines: dict[str, float] = {}  # of the visits in progress
+
+    def visit_all(self, directories: Iterable[str], visit: Callable[[str], None]) -> set[str]:
+        """Call `visit` for each directory, and return those that are stuck. Blocks, but not indefinitely."""
+        with self._changed:
+            waiting = deque(directory for directory in directories if directory not in self._deadlines)
+            threads = 1
+            while waiting:
+                for _ in range(min(threads, len(waiting))):
+                    threading.Thread(target=self._work, args=(waiting, visit), daemon=True).start()
+                threads *= 2
+                before = len(waiting) + 1
+                while 0 < len(waiting) < before:
+                    before = len(waiting)
+                    self._changed.wait(_STALL_DURATION)
+            while (remaining := max(self._deadlines.values(), default=0) - time.monotonic()) > 0:
+                self._changed.wait(remaining)
+            return set(self._deadlines)
+
+    def _work(self, waiting: deque[str], visit: Callable[[str], None]) -> None:
+        directory = ""
+        while True:
+            with self._changed:
+                self._deadlines.pop(directory, None)
+                if not waiting:
+                    self._changed.notify_all()
+                    return
+                directory = waiting.popleft()
+                self._deadlines[directory] = time.monotonic() + self._timeout
+            with error_boundary("reading a project"):
+                visit(directory)

@@ -21,6 +21,7 @@ import structlog
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import UserError
+from p2pmods.gocmd.build_mode import BuildMode
 from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "projects.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
+MAX_MODES: Final = 16  # ways of building one project that are remembered
+UNREAD: Final = "it has not been read yet"
 _ID_SIZE: Final = 8  # bytes
 _MAX_NAME: Final = MAX_LINE - 70  # characters; this leaves room for a size and a hash
 _SAVE_INTERVAL: Final = 3600.0  # seconds for which a newer time of use is no reason to write the file
@@ -71,6 +74,9 @@ class Needs(NamedTuple):
         extra = () if toolchain is None or len(str(toolchain)) >= _MAX_NAME else (Need(str(toolchain)),)
         return cls((*listed.values(), *extra), (*(listed[key] for key in used if key in listed), *extra))
 
+    def union(self, other: Needs) -> Needs:
+        return Needs(tuple(dict.fromkeys(self.listed + other.listed)), tuple(dict.fromkeys(self.build + other.build)))
+
 
 @dataclass(frozen=True, slots=True)
 class BuildSettings:
@@ -87,6 +93,8 @@ class KnownProject:
     `listed` and `build` are the `Needs` of its working tree, and `fetched` those of the commits that Git has fetched.
     `rest` are those of its repository's other modules, branches and tags, which have a lower priority than its own
     `needs`. `id` is all that teammates learn about its identity.
+
+    The needs cover all `modes` in which it was built. If there is a `problem`, they may be incomplete or out of date.
     """
 
     directory: str
@@ -96,6 +104,8 @@ class KnownProject:
     build: tuple[Need, ...] = ()
     fetched: tuple[Need, ...] = ()
     rest: tuple[Need, ...] = field(default=(), kw_only=True)
+    modes: tuple[BuildMode, ...] = field(default=(), kw_only=True)
+    problem: str = field(default="", kw_only=True)
     is_added: bool = False  # by `p2pmods projects add`, so it does not expire
     is_local: bool = False  # it is not announced to teammates
     real_path: str = ""
@@ -146,7 +156,14 @@ class Projects:
         return self._loaded
 
     def all(self) -> list[KnownProject]:
-        """Return the projects that have not expired, newest first."""
+        """Return the projects that have not expired, newest first, except that the `missing` ones come last."""
+        return sorted(self._unexpired(), key=lambda project: project.directory in self.missing)
+
+    def find(self, directory: str) -> KnownProject | None:
+        """Return the project in `directory`, under any of its names."""
+        return self._projects.get(self._names.get(_real_path(directory), directory))
+
+    def _unexpired(self) -> list[KnownProject]:
         oldest = self._clock() - self._limits.project_ttl
         return [project for project in reversed(self._projects.values()) if project.is_added or project.at > oldest]
 
@@ -155,24 +172,27 @@ class Projects:
         name = str(FileKey(module, FileKind.ZIP))
         return sorted(project.directory for project in self.all() if any(need.name == name for need in project.build))
 
-    def use(self, directory: str, settings: BuildSettings, needs: Needs | None = None) -> None:
+    def use(
+        self, directory: str, settings: BuildSettings, needs: Needs | None = None, mode: BuildMode | None = None
+    ) -> None:
         """Record that a command has used the project in `directory`, unless the user has removed it.
 
-        `needs` are what the command found there. A Follower knows better, so they then count only for a new project.
+        `needs` are what the command found there. A Follower knows better, so they then count only until it has read
+        the project.
         """
         if _is_in_module_cache(directory):
             return
         real = _real_path(directory)
         directory = self._names.get(real, directory)
         with self._lock:
-            known = self._projects.get(directory)
+            known = self._projects.get(directory) or KnownProject(directory)
             if real not in self._removed:
-                is_read = self.is_followed and known is not None and bool(known.listed)
-                self._touch(
-                    replace(known or KnownProject(directory), real_path=real), settings, None if is_read else needs
-                )
+                is_read = self.is_followed and bool(known.listed) and not known.problem
+                self._touch(replace(known, real_path=real), settings, None if is_read else needs, mode)
 
-    def add(self, directory: str, settings: BuildSettings, needs: Needs, *, is_local: bool) -> None:
+    def add(
+        self, directory: str, settings: BuildSettings, needs: Needs, mode: BuildMode | None = None, *, is_local: bool
+    ) -> None:
         """Add a project at the user's request. A local one stays local until it is removed. Raises UserError."""
         if _is_in_module_cache(directory):
             raise UserError(f"cannot add {directory}: it is in Go's module cache")
@@ -184,11 +204,12 @@ class Projects:
                 raise UserError(f"cannot add more than {self._limits.max_projects} projects\nhint: remove one first")
             self._removed = [name for name in self._removed if name != real]
             added = replace(known, real_path=real, is_added=True, is_local=is_local or known.is_local)
-            self._touch(added, settings, needs, must_save=True)
+            self._touch(added, settings, needs, mode, must_save=True)
 
     def remove(self, directory: str) -> bool:
         """Forget a project, and do not learn of it again. Return whether it was known. Raises UserError."""
-        real = _real_path(directory)
+        known = self._projects.get(directory)  # Its disk may not respond.
+        real = (known and known.real_path) or _real_path(directory)
         with self._lock:
             same = self._projects.keys() & {directory, self._names.get(real)}
             self._removed = [*(name for name in self._removed if name != real), real][-self._limits.max_removed :]
@@ -197,9 +218,19 @@ class Projects:
             self._save(must_save=True)
         return bool(same)
 
-    def update(self, directory: str, needs: Needs | None) -> None:
-        """Replace the needs of a known project's working tree. None keeps the present ones."""
-        self._change(directory, lambda old: self._with_needs(old, needs))
+    def update(self, directory: str, needs: Needs | None, problem: str = "") -> KnownProject | None:
+        """Replace the needs of a known project's working tree and its `problem`, and return the project.
+
+        None keeps the present needs. With a problem, they are added to instead.
+        """
+
+        def change(old: KnownProject) -> KnownProject:
+            new = _with_earlier(needs, old) if needs is not None and problem else needs
+            return replace(self._with_needs(old, new), problem=problem)
+
+        with self._lock:
+            self._change(directory, change)
+            return self._projects.get(directory)
 
     def update_commits(self, directory: str, fetched: tuple[Need, ...], rest: tuple[Need, ...]) -> None:
         """Replace the needs that a known project has because of its repository."""
@@ -213,7 +244,7 @@ class Projects:
     def _change(self, directory: str, change: Callable[[KnownProject], KnownProject]) -> None:
         with self._lock:
             if (old := self._projects.get(directory)) is not None and (new := change(old)) != old:
-                self._loaded = {**self._projects, directory: new}
+                self._loaded = self._within_limit({**self._projects, directory: new})
                 self._commit(old, new)
 
     def share(self, needs: tuple[Need, ...]) -> tuple[Need, ...]:
@@ -248,21 +279,47 @@ class Projects:
         return {project.real_path: project.directory for project in self._projects.values()}
 
     def _touch(
-        self, project: KnownProject, settings: BuildSettings, needs: Needs | None, *, must_save: bool = False
+        self,
+        project: KnownProject,
+        settings: BuildSettings,
+        needs: Needs | None,
+        mode: BuildMode | None,
+        *,
+        must_save: bool = False,
     ) -> None:
         settings = replace(settings, private=tuple(replace(lists, goproxy="") for lists in settings.private))
         old, now = self._projects.get(project.directory), self._clock()
-        new = replace(self._with_needs(project, needs), settings=settings, at=now)
-        others = [other for other in self.all() if other.directory != new.directory]
-        kept = sorted(others, key=lambda other: not other.is_added)[: self._limits.max_projects - 1]
-        names = {other.directory for other in kept}
-        self._loaded = {other.directory: other for other in reversed(others) if other.directory in names}
-        self._loaded = {**self._loaded, new.directory: new}
+        modes = self._with_mode(project.modes, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
+        if needs is not None and len(modes) > 1:  # The command knows only its own.
+            needs = _with_earlier(needs, project)
+        problem = UNREAD if old is None and self.is_followed else project.problem
+        new = replace(self._with_needs(project, needs), settings=settings, at=now, modes=modes, problem=problem)
+        others = {other.directory: other for other in reversed(self._unexpired()) if other is not old}
         self.missing.discard(new.directory)
+        self._loaded = self._within_limit({**others, new.directory: new})
         if old is None or must_save or replace(new, at=old.at) != old or now - old.at >= self._limits.project_ttl:
             self._commit(old, new, must_save=must_save)
         elif abs(now - self._saved_at) > _SAVE_INTERVAL:
             self._save()
+
+    def _with_mode(self, modes: Iterable[BuildMode], new: BuildMode) -> tuple[BuildMode, ...]:
+        """Add a mode, and drop the expired ones. Their order does not depend on their use, which saves writes."""
+        others = [mode for mode in modes if mode != new and mode.at > new.at - self._limits.project_ttl]
+        # Editors and scripts pass a new temporary go.mod each time.
+        others.sort(key=lambda mode: (Path(mode.modfile).is_absolute(), -mode.at))
+        return tuple(sorted([new, *others[: MAX_MODES - 1]]))
+
+    def _within_limit(self, projects: dict[str, KnownProject]) -> dict[str, KnownProject]:
+        """Drop the projects beyond the limit: first the missing ones, and then the least recently used.
+
+        Unread projects have a limit of their own, so that a directory that is soon deleted never displaces one.
+        """
+        newest_first = list(projects.values())[::-1]
+        ranked = sorted(newest_first, key=lambda item: (not item.is_added, item.directory in self.missing))
+        unread = [item.directory for item in ranked if item.problem == UNREAD]
+        read = [item.directory for item in ranked if item.problem != UNREAD]
+        dropped = {*unread[self._limits.max_projects :], *read[self._limits.max_projects :]}
+        return {name: project for name, project in projects.items() if name not in dropped}
 
     def _with_needs(self, project: KnownProject, needs: Needs | None) -> KnownProject:
         if needs is None or needs == (project.listed, project.build):
@@ -286,6 +343,12 @@ class Projects:
             if must_save:
                 raise UserError(f"cannot write {self._file}: {error.strerror or error}") from error
             log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
+
+
+def _with_earlier(needs: Needs, project: KnownProject) -> Needs:
+    """Return incomplete `needs` together with the project's present ones, unless that makes too many."""
+    both = needs.union(Needs(project.listed, project.build))
+    return both if len(both.listed) < MAX_NEEDS else needs
 
 
 def _real_path(directory: str) -> str:
@@ -317,6 +380,8 @@ def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, 
             "private": [[lists.to_json(), lists.is_explicit] for lists in project.settings.private],
             "toolchain": project.settings.toolchain,
             **{name: encode_numbers(getattr(project, name), numbers) for name in _NEED_LISTS},
+            "modes": [mode.to_json() for mode in project.modes],
+            "problem": project.problem,
             "rest": rests.setdefault(project.rest, len(rests)),
         }
         for project in projects
@@ -345,6 +410,7 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
     def parse_project(item: Any) -> KnownProject:
         private = (replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in item["private"])
         listed, build, fetched = (decode_numbers(item[name], needs) for name in _NEED_LISTS)
+        plain = BuildMode(toolchain=str(item["toolchain"]), at=float(item["at"]))
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
@@ -357,6 +423,8 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
             str(item["real_path"]),
             bytes.fromhex(item["id"]).ljust(_ID_SIZE)[:_ID_SIZE],
             rest=rests[item["rest"]] if "rest" in item else (),
+            modes=tuple(map(BuildMode.from_json, item.get("modes", ()))) or (plain,),
+            problem=str(item.get("problem", "")),
         )
 
     return list(map(parse_project, saved["projects"])), list(map(str, saved["removed"]))
@@ -367,4 +435,4 @@ def _parse_first_format(item: Any) -> KnownProject:
     names = [f"{path}@{version}.{kind}" for path, version, kind in item["needs"]]
     names += [f"{module}.zip" for module in (item.get("zips") or "").split()]
     build = tuple(parse_need(f"{name} 0 ") for name in names if len(name) < _MAX_NAME)
-    return KnownProject(str(item["directory"]), float(item["at"]), build=build)
+    return KnownProject(str(item["directory"]), float(item["at"]), build=build, modes=(BuildMode(),))

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.gocmd.build_mode import missing_direct_files
 from p2pmods.projects.inventory import Inventory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping
 
     from p2pmods.fetch.cache_contents import LocalFiles
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.gomod.module import FileKey, ModuleVersion
+    from p2pmods.projects.follower import Follower
     from p2pmods.projects.registry import KnownProject, Projects
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.reports.projects import (
@@ -33,30 +34,26 @@ class ProjectReports:
     A node that replicates sets the attributes that describe its team. The result of `copies` is keyed by directory.
     """
 
-    def __init__(self, projects: Projects, store: Store, local_files: LocalFiles) -> None:
+    def __init__(self, projects: Projects, follower: Follower, store: Store, local_files: LocalFiles) -> None:
         self.projects = projects
+        self.follower = follower
         self.inventory = Inventory(store)
         self.copies: Callable[[], Mapping[str, CopiesReport]] = dict
         self.replication: Callable[[], ReplicationReport | None] = lambda: None
         self.team_use: Callable[[ModuleVersion], TeamUseReport | None] = lambda _module: None
         # Returns the files that each member of a team has announced.
         self.announced: Callable[[str], Mapping[str, Iterable[Need]]] = lambda _team: {}
+        self._store = store
         self._local_files = local_files
 
     def report(self) -> ProjectsReport:
-        """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand.
-
-        This looks at each directory, so it may block indefinitely.
-        """
-        projects = self.projects.all()
-        gone = {project.directory for project in projects if not os.path.isdir(project.directory)}  # noqa: PTH112
-        shown = [project for project in projects if project.is_added or project.directory not in gone]
-        return {"projects": self._reports(shown, gone), "replication": self.replication()}
+        """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand."""
+        reports = [report for report in self._reports() if report["added"] or report["exists"]]
+        return {"projects": reports, "replication": self.replication()}
 
     def summary(self) -> ProjectsSummary:
         """Return `projects` of `status --json`."""
-        present = [project for project in self.projects.all() if project.directory not in self.projects.missing]
-        reports = self._reports(present, set())
+        reports = [report for report in self._reports() if report["exists"]]
         copies = [report["copies"] for report in reports if report["copies"] is not None]
         return {
             "count": len(reports),
@@ -69,31 +66,51 @@ class ProjectReports:
             "replication": self.replication(),
         }
 
-    def _reports(self, projects: Sequence[KnownProject], gone: set[str]) -> list[ProjectReport]:
+    def _reports(self) -> list[ProjectReport]:
+        self.follower.check_trees()  # A go.sum may have changed a moment ago.
+        projects = self.projects.all()
         needs = {need for project in projects for need in project.build}
         others = {need: need.key for need in needs.difference(self.inventory.find(needs))}
-        # Go's module cache counts too. Without a hash from go.sum, any pinned copy does.
-        held = self._local_files.filter_held(list(others.values())) if others else set()
-        marks = {need: self._local_files.refusal(key) for need, key in others.items()}
+        marks = {need: mark for need, key in others.items() if (mark := self._local_files.refusal(key))}
+        absent = self._find_absent(others) | marks.keys()
         reports: list[ProjectReport] = []
         for project in projects:
-            missing = [
-                need.name for need in project.build if need in others and (others[need] not in held or marks[need])
-            ]
-            refused = [mark for need in project.build if (mark := marks.get(need))]
+            direct = self._find_missing_direct(project)
+            missing = [need.name for need in project.build if need in absent or need.name in direct]
+            refused = [marks[need] for need in project.build if need in marks]
             reports.append(
                 {
                     "directory": project.directory,
                     "at": project.at,
                     "modules": sum(need.is_zip for need in project.build),
-                    "missing": len(missing),
+                    "missing": len(missing) or int(bool(project.problem)),
                     "names": missing[:MAX_MISSING_NAMES],
                     "refused": len(refused),
                     "refusal": refused[0].summary if refused else "",
+                    "direct": len(direct),
+                    "problem": project.problem,
                     "added": project.is_added,
                     "local": project.is_local,
-                    "exists": project.directory not in gone,
+                    "exists": project.directory not in self.projects.missing,
                     "copies": self.copies().get(project.directory),
                 }
             )
         return reports
+
+    def _find_absent(self, keys: Mapping[Need, FileKey]) -> set[Need]:
+        """Return the needs that have no copy with their hash, not even in Go's module cache."""
+        if not keys:
+            return set()
+        held = self._local_files.filter_held(list(keys.values()))
+        # The store and the pinned files may have a private version with another hash, if its tag was moved.
+        doubtful = self._store.filter_stored(held) | dict(self._store.pinned.hashes()).keys()
+        return {
+            need
+            for need, key in keys.items()
+            if key not in held or (key in doubtful and not self._local_files.has_usable(key, need.h1 or None))
+        }
+
+    def _find_missing_direct(self, project: KnownProject) -> set[str]:
+        if project.problem or project.directory in self.projects.missing:  # Its cache may be on the same disk.
+            return set()
+        return set(missing_direct_files(project.modes, [need.name for need in project.build], self.follower.environ))

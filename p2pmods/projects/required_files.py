@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from p2pmods.errors import InvalidPath, InvalidVersion, UserError
-from p2pmods.gocmd.project import GoFiles, load_go_mod
+from p2pmods.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gocmd.toolchain_selection import LocalGo, local_go, needed_toolchain, no_go, toolchain_module
+from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.system.programs import look_path
 
@@ -50,25 +52,48 @@ def no_project_error(directory: Path) -> UserError:
 def find_required_files(files: GoFiles, environ: Mapping[str, str]) -> RequiredFiles:
     """Return the files of every go.sum line and the toolchain, or only the toolchain if the modules are vendored.
 
-    Raises UserError if a go.mod requires a module that no go.sum lists.
+    Raises UserError if the files cannot be read, or fail `check_consistency`.
     """
-    return required_files(files.read(), environ)
+    project = files.read()
+    name, file = required_toolchain(files, project.mods, environ)
+    check_consistency(project)
+    return RequiredFiles(() if files.is_vendored else tuple(listed_files(project.sums)), name, file)
 
 
-def required_files(project: Project, environ: Mapping[str, str], local: LocalGo | None = None) -> RequiredFiles:
-    """Like `find_required_files`, for a project that has been read. `local` defaults to the `installed_go`."""
+def check_consistency(project: Project) -> None:
+    """Raise UserError if go.sum or `vendor/` lacks something that a go.mod requires, so that a build may fail."""
     files, mods, sums, required = project.files, project.mods, project.sums, project.required
-    name, file = required_toolchain(files, mods, environ, local)
+    if files.work is not None and len(mods) < len(used_directories(files.work)):
+        raise UserError(f"{files.work} uses a directory that has no go.mod")
+    if not all(mod.module_path for mod in mods):
+        raise UserError(f"{files.root}: a go.mod has no module directive")
     if files.is_vendored:
-        return RequiredFiles((), name, file)
-    keys = listed_files(sums)
-    if not keys and required:
+        _check_vendor(project)
+        return
+    if not sums.hashes and required:
         raise UserError(f"{files.root} has dependencies but no go.sum\nhint: run `go mod tidy` first")
     unlisted = next((str(module) for module in required if sums.mod_h1(module) is None), None)
     unlisted = next((f"{path}@{query}" for mod in mods for path, query in mod.queries), unlisted)
     if unlisted is not None:
         raise UserError(f"{files.root}: missing go.sum entry for {unlisted}\nhint: run `go mod tidy` first")
-    return RequiredFiles(tuple(keys), name, file)
+
+
+def _check_vendor(project: Project) -> None:
+    """Compare the requirements and replacements with modules.txt, like modload.checkVendorConsistency."""
+    files, path = project.files, project.files.directory / "vendor" / "modules.txt"
+    lines = read_bounded(path, MAX_GO_MOD).decode(errors="replace").splitlines() if path.exists() else []
+    vendored = {line.removeprefix("# ").partition(" => ")[0] for line in lines}
+    explicit = {line[2:].partition(" => ")[0] for line, after in pairwise(lines) if after.startswith("## explicit")}
+    required = {f"{module.path} {module.version}" for mod in project.mods for module in mod.requires}
+    required |= {" ".join(item) for mod in project.mods for item in mod.unfetchable}
+    stale = (required - vendored) | (explicit - required)
+    if files.work is None:  # `go work vendor` rewrites the paths of replacements.
+        replaced = {line[2:].partition(" => ")[2] for line in lines}
+        targets = (filter(None, [item.new_path, item.new_version]) for item in project.mods[0].replaces)
+        stale |= set(map(" ".join, targets)) - replaced
+    if stale:
+        command = "go mod vendor" if files.work is None else "go work vendor"
+        raise UserError(f"{path} is out of date for {min(stale)}\nhint: run `{command}` first")
 
 
 def listed_files(sums: GoSum) -> list[FileKey]:

@@ -18,10 +18,12 @@ class ProjectReport(TypedDict):
     directory: str
     at: float
     modules: int
-    missing: int  # files
+    missing: int  # files; at least 1 if there is a `problem`, so that 0 always means ready
     names: list[str]  # the first missing files
     refused: NotRequired[int]  # how many of the missing files may not be used, such as a denied version's zip
     refusal: NotRequired[str]  # what happened to the first of those versions, or empty
+    direct: NotRequired[int]  # how many of the missing files `go` does not request from the node
+    problem: NotRequired[str]  # why the project's needs are not fully known, or empty
     added: NotRequired[bool]
     local: NotRequired[bool]
     exists: NotRequired[bool]

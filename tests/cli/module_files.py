@@ -19,12 +19,12 @@ class ModuleFiles:
     def __init__(self, root: Path) -> None:
         self.root = root
 
-    def add(self, module: str, files: dict[str, str], *requires: str) -> str:
+    def add(self, module: str, files: dict[str, str], *requires: str, go: str = "1.21") -> str:
         """Write a module's files and return its two go.sum lines."""
         path, _, version = module.partition("@")
         module_version = ModuleVersion(path, version)
         requirements = "".join(f"require {required.replace('@', ' ')}\n" for required in requires)
-        mod = f"module {path}\n\ngo 1.21\n{requirements}".encode()
+        mod = f"module {path}\n\ngo {go}\n{requirements}".encode()
         data = make_module_zip(
             module_version, {"go.mod": mod, **{name: text.encode() for name, text in files.items()}}
         )

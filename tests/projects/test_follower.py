@@ -6,7 +6,6 @@ import os
 import shutil
 import threading
 import time
-from dataclasses import replace
 
 import pytest
 import trio
@@ -91,7 +90,7 @@ async def test_unchanged_project_is_not_read_again(desk, monkeypatch):
     desk.start(module(1))
     await trio.sleep(0.1)
     await desk.versions()
-    monkeypatch.setattr(follower, "_read_tree", None)
+    monkeypatch.setattr(follower, "read_working_tree", None)
     assert await desk.versions() == [1]
 
 
@@ -168,7 +167,8 @@ DAMAGE = {
         desk.clone, {"go.sum": f"<<<<<<< HEAD\n{module(5)['go.sum']}=======\n"}
     ),
     "untidy": lambda desk: write_files(desk.clone, {"go.mod": module(5)["go.mod"]}),
-    "rebase": lambda desk: write_files(desk.clone, {".git/rebase-merge/onto": "", **module(5)}),
+    "empty go.sum": lambda desk: write_files(desk.clone, {"go.sum": ""}),
+    "invalid go.work": lambda desk: write_files(desk.clone, {"go.work": 'use "a\\x00"\n'}),
     "deleted": lambda desk: shutil.rmtree(desk.clone),
     "corrupt objects": lambda desk: (shutil.rmtree(desk.clone / ".git/objects"), write_files(desk.clone, module(1))),
     "corrupt HEAD": lambda desk: write_files(desk.clone, {".git/HEAD": "\0"}),
@@ -187,23 +187,33 @@ async def test_last_good_needs_stay(desk, damage):
     assert (str(desk.clone) in desk.projects.missing) == (damage == "deleted")
 
 
-async def test_stuck_directory_does_not_stop_the_others(desk, monkeypatch):
+async def test_stuck_directories_do_not_stop_the_others_and_recover(desk, monkeypatch):
     desk.start(module(1))
-    desk.projects.use(str(write_files(desk.home / "stuck", module(7))), BuildSettings())
+    for number in range(40):
+        desk.projects.use(str(write_files(desk.home / "stuck" / str(number), module(7))), BuildSettings())
     await desk.versions()
     release, stamp = threading.Event(), follower.change_stamp
-    monkeypatch.setattr(
-        follower, "change_stamp", lambda file: release.wait() if "stuck/" in str(file) else stamp(file)
-    )
-    monkeypatch.setattr(follower, "_TIME_RESOLUTION", 0)
-    desk.follower._limits = replace(QUICK, read_timeout=1)
-    write_files(desk.clone, module(3))
 
-    async def is_updated():
+    def stamp_or_block(file):
+        if "/stuck/" in str(file):
+            release.wait()
+        return stamp(file)
+
+    async def problems():
         await desk.follower.check()
-        return any("v1.3.0" in need.name for need in desk.projects.all()[1].listed)
+        return {project.problem for project in desk.projects.all()}
 
+    async def has_recovered():
+        return await problems() == {""}
+
+    monkeypatch.setattr(follower, "change_stamp", stamp_or_block)
+    write_files(desk.clone, module(3))
     try:
-        await wait_until(is_updated)
+        assert await problems() == {"", follower.NOT_RESPONDING}
+        assert any("v1.3.0" in need.name for need in desk.projects.all()[-1].listed)
+        threads = threading.active_count()
+        await problems()
+        assert threading.active_count() <= threads + 2, "A stuck directory takes only one thread."
     finally:
         release.set()
+    await wait_until(has_recovered)

@@ -8,10 +8,11 @@ import pytest
 
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.errors import UserError
+from p2pmods.gocmd.build_mode import BuildMode
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.projects.limits import ProjectLimits
-from p2pmods.projects.registry import FILE_NAME, BuildSettings, Needs, Projects
+from p2pmods.projects.registry import FILE_NAME, MAX_MODES, BuildSettings, Needs, Projects
 from p2pmods.protocol.replication.needs import Need
 
 DAY = 86400
@@ -120,3 +121,50 @@ def test_toolchain_is_needed_for_each_platform_of_the_team(machine):
         toolchain,
         Need("golang.org/toolchain@v0.0.1-go1.30.1.darwin-arm64.zip"),
     )
+
+
+def test_deleted_directories_displace_no_project(machine):
+    projects = machine.restart(max_projects=2)
+    projects.is_followed = True
+    for name in ("old", "new"):
+        projects.use(machine.path(name), PLAIN)
+        projects.update(machine.path(name), NEEDS)
+    for burst in range(3):
+        temporary = [machine.path(f"tmp{burst}-{number}") for number in range(5)]
+        for directory in temporary:
+            projects.use(directory, PLAIN, NEEDS)
+        for directory in temporary:
+            projects.missing.add(directory)
+            projects.update(directory, None)
+    assert machine.names() == ["new", "old"]
+    projects.missing.add(machine.path("new"))
+    assert machine.names() == ["old", "new"], "The files of a deleted project are fetched and announced last."
+
+
+def test_way_of_building_lasts_until_it_expires(machine):
+    shop, tools = machine.path("shop"), BuildMode(modfile="tools.mod", go="1.25.0")
+    machine.projects.use(shop, PLAIN, mode=tools)
+    machine.now += 29 * DAY
+    for number in range(40):
+        machine.projects.use(shop, PLAIN, mode=BuildMode(modfile=machine.path(f"editor/go.{number}.mod")))
+    (project,) = machine.restart().all()
+    assert (tools in project.modes, len(project.modes)) == (True, MAX_MODES)
+    machine.now += 2 * DAY
+    machine.projects.use(shop, PLAIN)
+    assert tools not in machine.projects.all()[0].modes
+
+
+def test_project_that_was_saved_without_modes_keeps_its_plain_build(machine):
+    machine.projects.use(machine.path("shop"), PLAIN, NEEDS)
+    saved = json.loads((machine.home / FILE_NAME).read_text())
+    del saved["projects"][0]["modes"], saved["projects"][0]["problem"]
+    (machine.home / FILE_NAME).write_text(json.dumps(saved))
+    machine.restart().use(machine.path("shop"), PLAIN, Needs(), BuildMode(mod="vendor"))
+    (project,) = machine.projects.all()
+    assert (project.modes, project.build) == ((BuildMode(), BuildMode(mod="vendor")), (WIDGET,))
+
+
+@pytest.mark.parametrize("mode", [[], {"work": 1}, {"modfile": "a\0"}, {"go": "1" * 100_000}, {"at": "now"}])
+def test_malformed_mode_is_rejected(mode):
+    with pytest.raises(ValueError, match="build mode"):
+        BuildMode.from_json(mode)

@@ -15,6 +15,7 @@ from p2pmods.concurrency.request_context import offline_command
 from p2pmods.control.commands import (
     MAX_TOOLCHAIN_LENGTH,
     parse_body,
+    parse_build_mode,
     parse_modules,
     parse_private_lists,
     parse_sums,
@@ -87,9 +88,10 @@ class SessionEndpoints:
             private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
         if pins is not None and isinstance(body.get("project"), str):
             settings = BuildSettings(private, str(body.get("toolchain") or "")[:MAX_TOOLCHAIN_LENGTH])
+            mode = parse_build_mode(body)
             with suppress(UserError):  # It is too large to keep.
                 listed = await trio.to_thread.run_sync(Needs.of, pins, await parse_modules(body, "selected"))
-                await trio.to_thread.run_sync(self._projects.use, body["project"], settings, listed)
+                await trio.to_thread.run_sync(self._projects.use, body["project"], settings, listed, mode)
         process = body.get("process")
         session = self._sessions.open(
             pins,

@@ -419,18 +419,20 @@ function drawProjects(report) {
         el("span.soft.wide", "No projects yet. Build one, or run this in its directory:"),
         el("span.wide", command(hint("projects add"))),
       );
-    return projects.map(({ directory, modules, missing, refused, refusal, more, ...project }) => {
+    return projects.map(({ directory, modules, missing, refused, refusal, problem, direct, more, ...project }) => {
       if (more) return el("li", el("span.soft.wide", `${count(more, "more project")}: `, command(hint("projects"))));
       const absent = missing - (refused ?? 0); // `get` cannot download a refused file
-      const path = absent ? shellQuote(directory) : null;
+      const path = !problem && absent > (direct ?? 0) ? shellQuote(directory) : null;
+      const unknown = problem && `may not build offline: ${problem}`;
       const [ready, copies] = [`ready, ${count(modules, "module")}`, copiesText(project)];
       return el(
         "li",
         el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
         el(
           "span.now",
-          refusal || (absent ? `may not build offline: ${count(absent, "file")} missing` : ready),
+          unknown || refusal || (absent ? `may not build offline: ${count(absent, "file")} missing` : ready),
           refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
+          direct ? el("span.line", "private modules must be in Go's module cache: run go mod download") : null,
           copies && el("span.line", copies),
         ),
         el("small.wide", directory),

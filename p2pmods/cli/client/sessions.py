@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.gocmd.build_mode import BuildMode
     from p2pmods.gocmd.project import Project
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
@@ -113,6 +114,7 @@ def open_session(
     is_offline: bool = False,
     environ: Mapping[str, str] | None = None,
     project: Project | None = None,
+    mode: BuildMode | None = None,
     is_launcher: bool = False,
     reports_failures: bool = False,
     uses_reserve: bool = False,
@@ -124,7 +126,7 @@ def open_session(
     - `private` lists patterns of module paths that the node must not reveal to anyone from now on.
     - `is_offline` forbids upstream requests for this session.
     - `environ` is the environment in which the node downloads private modules.
-    - `project` is the project that the dashboard lists.
+    - `project` is the project that the dashboard lists, and `mode` is how it is built.
     - `is_launcher` means that this command starts `go` commands, which get sessions of their own. For those that the
       node cannot identify, it prefetches `project`.
     - `reports_failures` means that this command's summary explains failures, so the node tells `go` only that a
@@ -153,6 +155,7 @@ def open_session(
             "uses_reserve": uses_reserve,
             "project": project and project.directory,
             "toolchain": GoSettings(os.environ).get("GOTOOLCHAIN") if project else "",
+            "mode": mode and mode.to_json(),
             "selected": list(map(str, project.selected)) if project else [],
         },
     )

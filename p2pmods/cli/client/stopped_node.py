@@ -30,6 +30,7 @@ from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.policy.rule_reloading import TeamRestrictions
 from p2pmods.policy.rules import Rules
+from p2pmods.projects.follower import Follower
 from p2pmods.projects.limits import ProjectLimits
 from p2pmods.projects.registry import Projects
 from p2pmods.projects.reports import ProjectReports
@@ -112,11 +113,11 @@ class _DirectoryState:
             config = load_settings({"data": str(self.data)}, show_notices=False)
         local_files = local_files_in(store, config)
         projects = Projects(self.data, time.time, ProjectLimits())
-        projects.missing = {project.directory for project in projects.all() if not os.path.isdir(project.directory)}  # noqa: PTH112
+        follower = Follower(projects, os.environ, ProjectLimits())
         commands = StoreCommands(
             store,
             local_files,
-            ProjectReports(projects, store, local_files),
+            ProjectReports(projects, follower, store, local_files),
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,

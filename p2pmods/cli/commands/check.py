@@ -3,6 +3,8 @@
 The `go` command itself decides: it loads the packages with an empty module cache, through a proxy that serves only
 files on this machine. If there is no `go` command or no package to load, the project is ready when every file in its
 go.sum is cached. In either case, it is not ready if it needs a version that the node refuses to serve.
+
+A project that was also built with another go.mod, go.work or `-mod` needs the files of those builds too.
 """
 
 from __future__ import annotations
@@ -22,19 +24,30 @@ from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
+from p2pmods.cli.report.projects import direct_files_advice
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table, warn
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural, table, warn
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
 from p2pmods.errors import StoreInUse, UserError, printable
-from p2pmods.gocmd.project import find_go_files
+from p2pmods.gocmd.arguments import plain_build
+from p2pmods.gocmd.build_mode import BuildMode, missing_direct_files
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.policy.rule_warnings import rule_warnings
-from p2pmods.projects.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
+from p2pmods.projects.limits import ProjectLimits
+from p2pmods.projects.registry import Projects
+from p2pmods.projects.required_files import (
+    RequiredFiles,
+    find_required_files,
+    listed_files,
+    no_project_error,
+    required_toolchain,
+)
+from p2pmods.projects.working_tree import needs_of
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.pinned import pinned_path
@@ -80,6 +93,8 @@ class BuildVerdict:
       checksum record that is not cached.
     - `fallback_reason` explains why go.sum decided instead of `go`, if it did.
     - `denied` are the versions that the build needs and that the node refuses to serve.
+    - `direct` are the missing files that `go` does not request from the node.
+    - `built_with` has the settings of an earlier build, if that is the one that lacks files.
     """
 
     builds: bool
@@ -90,13 +105,16 @@ class BuildVerdict:
     needs_network: bool = False
     fallback_reason: str = ""
     denied: tuple[DeniedVersion, ...] = ()
+    direct: tuple[str, ...] = ()
+    built_with: str = ""
 
 
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     """Print whether the project can build offline, and which files are missing. Return 0 only if it can."""
     if not directory.is_dir():
         raise UserError(f"cannot check {directory}: not a directory\nhint: pass the directory that contains go.mod")
-    files = find_go_files(directory, os.environ)
+    command = plain_build(directory)
+    files = command.find_files()
     if files is None:
         raise no_project_error(directory)
     data_dir = data_directory(data)
@@ -106,6 +124,11 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         warn(str(warning))
     with _team_policy(config):
         verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
+        mode = BuildMode.of(command, files)
+        if not os.environ.get("CI"):  # A job builds with `p2pmods run`, which requests private modules too.
+            verdict = _with_direct(verdict, mode)
+        if not str(mode) and directory.samefile(files.directory):  # Otherwise the user asks about one build.
+            verdict = _with_earlier_builds(verdict, files, data_dir)
     record_use(directory, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
@@ -158,7 +181,6 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
     node, project = find_node(data), files.read()
     if node is not None:
         node.post("check", {"keys": [], "toolchain": None})  # Wait until served files are on disk.
-        open_session(node, project.sums, str(files.root), project=project).end()  # List it on the dashboard.
     cache = load_settings({"data": str(data)}, show_notices=False).module_cache
     roots = [data / "modules", *([cache / "cache" / "download"] if cache else [])]
 
@@ -204,6 +226,31 @@ def _with_denied(verdict: BuildVerdict) -> BuildVerdict:
     states = {state: [name for name in listed if name not in refused] for state, listed in verdict.states.items()}
     states["nowhere"] += (name for name in map(str, verdict.required.all) if name in refused)
     return replace(verdict, builds=verdict.builds and not refused, states=states)
+
+
+def _with_direct(verdict: BuildVerdict, mode: BuildMode) -> BuildVerdict:
+    """Return `verdict`, changed to a failure if `go` bypasses the node for a file that its own cache lacks."""
+    direct = missing_direct_files([mode], list(map(str, verdict.required.files)), os.environ)
+    states = {state: [name for name in listed if name not in direct] for state, listed in verdict.states.items()}
+    states["nowhere"] += direct
+    return replace(verdict, builds=False, states=states, direct=tuple(direct)) if direct else verdict
+
+
+def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, data: Path) -> BuildVerdict:
+    """Return the verdict on the first recorded way of building the project that fails, or else `verdict`."""
+    known = Projects(data, time.time, ProjectLimits()).find(str(files.directory))
+    for mode in known.modes if known is not None and verdict.builds and not os.environ.get("CI") else ():
+        if (used := mode.find_files(files.directory)) is None:
+            continue
+        other = verdict
+        if (used.root, used.is_vendored) != (files.root, files.is_vendored):
+            project = used.read()
+            _, toolchain = required_toolchain(used, project.mods, mode.environ(os.environ), mode.local_go)
+            required = _required_files(need.key for need in needs_of(project, toolchain).build)
+            other = replace(_with_denied(_locate_files(data, required, used)), built_with=str(mode))
+        if not (other := _with_direct(other, mode)).builds:
+            return other
+    return verdict
 
 
 def _state(item: DeniedVersion) -> MarkState:
@@ -302,11 +349,19 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
     peers = f" (peers have {len(on_peers):,})" if on_peers else ""
     lines: list[str] = [FailureLine(f"{verdict_text} to build offline: {_missing_text(required, missing)}{peers}.")]
     unknown = "" if verdict.holders is None else "not on any peer"
+    reasons = dict.fromkeys(verdict.direct, "not in Go's module cache")
     rows = [(display_name(name), _holders_text(name, verdict.holders, peer_names)) for name in on_peers[:MAX_SHOWN]]
-    rows += [(display_name(name), unknown) for name in elsewhere[:MAX_SHOWN]]
+    rows += [(display_name(name), reasons.get(name, unknown)) for name in elsewhere[:MAX_SHOWN]]
     lines += table(rows, indent="  ")
     if len(missing) > len(rows):
         lines.append(f"  … and {len(missing) - len(rows):,} more (use --json to list all)")
+    if verdict.built_with:
+        notes.append(f"They are needed because the project was built with `{printable(verdict.built_with, 500)}`.")
+        return [*lines, *notes, "hint: run that build again while you are online"]
+    if verdict.direct:
+        notes += hint_lines(direct_files_advice())
+        if reasons.keys() >= set(missing):
+            return [*lines, *notes]
     if verdict.holders is None:
         notes += [
             "Peers were not checked, because the node is not running.",

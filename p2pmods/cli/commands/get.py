@@ -24,7 +24,9 @@ from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size,
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable_problem
-from p2pmods.gocmd.project import find_go_files, load_go_sum
+from p2pmods.gocmd.arguments import plain_build
+from p2pmods.gocmd.build_mode import BuildMode
+from p2pmods.gocmd.project import load_go_sum
 from p2pmods.gocmd.run_go import find_go
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.modfile import parse_go_mod
@@ -260,7 +262,8 @@ def fetch_targets(
     is_offline = load_offline(flags, os.environ)
     plan = plan_targets(targets or ["."])
     pins, origin = _merged_go_sum(plan)
-    sole_project = find_go_files(next(iter(plan.projects)), os.environ) if len(plan.projects) == 1 else None
+    build = plain_build(next(iter(plan.projects))) if len(plan.projects) == 1 else None
+    sole_project = build.find_files() if build else None
     with leased_node(flags) as node:
         session = open_session(
             node,
@@ -270,6 +273,7 @@ def fetch_targets(
             is_offline=is_offline,
             environ=os.environ,
             project=sole_project.read() if sole_project else None,
+            mode=BuildMode.of(build, sole_project) if build and sole_project else None,
             uses_reserve=True,
         )
         if unblocks and plan.named:  # No query has been resolved yet.

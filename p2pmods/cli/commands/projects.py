@@ -14,7 +14,8 @@ from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.config.load import load_private
 from p2pmods.errors import P2pmodsError, UserError, printable
-from p2pmods.gocmd.project import find_go_files
+from p2pmods.gocmd.arguments import plain_build
+from p2pmods.gocmd.build_mode import BuildMode
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.projects.required_files import no_project_error
 from p2pmods.suggested_commands import suggest
@@ -42,15 +43,14 @@ def show(data: Path | None, *, as_json: bool) -> None:
 def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
     """Add the project that contains `directory`, so that it never expires. Raises UserError."""
     data = data_directory(data)
-    files = _find(directory)
-    request = _request(files, data) | {"action": "add", "local": is_local}
+    request = _request(directory, data) | {"action": "add", "local": is_local}
     try:
         with connect_to_node(data) as node:
             node.post("projects", request)
     except NoStore as error:
         raise UserError("p2pmods is not set up yet", hint=f"run `{suggest('init')}` first") from error
     scope = " Its dependencies are not announced to your team." if is_local else ""
-    echo(f"Added {printable(str(files.root.parent), 1000)}.{scope}")
+    echo(f"Added {printable(str(request['project']), 1000)}.{scope}")
 
 
 def remove(directory: Path, data: Path | None) -> None:
@@ -58,7 +58,7 @@ def remove(directory: Path, data: Path | None) -> None:
     root = Path(os.path.abspath(directory))  # noqa: PTH100  # It must not follow symbolic links.
     with connect_to_node(data_directory(data)) as node:
         if str(root) not in (project["directory"] for project in node.get("projects")["projects"]) and root.is_dir():
-            root = _find(root).root.parent
+            root = _find(root).directory
         was_known = node.post("projects", {"action": "remove", "project": str(root)})["removed"]
     shown = printable(str(root), 1000)
     if not was_known and not root.is_dir():
@@ -69,7 +69,7 @@ def remove(directory: Path, data: Path | None) -> None:
 def record_use(directory: Path, data: Path) -> None:
     """Tell the node that a command is using the project that contains `directory`, if there is one. Never fails."""
     with suppress(P2pmodsError, OSError):
-        request = _request(_find(directory), data) | {"action": "use"}
+        request = _request(directory, data) | {"action": "use"}
         with connect_to_node(data) as node:
             node.post("projects", request)
 
@@ -77,20 +77,23 @@ def record_use(directory: Path, data: Path) -> None:
 def _find(directory: Path) -> GoFiles:
     if not directory.is_dir():
         raise UserError(f"{directory} is not a directory", hint="pass the directory that contains go.mod")
-    files = find_go_files(directory, os.environ)
-    if files is None or files.root.name not in ("go.mod", "go.work"):
+    files = plain_build(directory).find_files()
+    if files is None or files.root.suffix == ".sum":
         raise no_project_error(directory)
     return files
 
 
-def _request(files: GoFiles, data: Path) -> dict[str, Any]:
-    """Describe a project, and this shell's settings for it, to the node. Raises UserError."""
-    project, private = files.read(), load_private({"data": str(data)}, os.environ)
+def _request(directory: Path, data: Path) -> dict[str, Any]:
+    """Describe the project in `directory`, and this shell's settings for it, to the node. Raises UserError."""
+    files = _find(directory)
+    project = files.read()
+    private = load_private({"data": str(data)}, os.environ)
     return {
-        "project": str(files.root.parent),
+        "project": str(files.directory),
         "go_sum": "" if files.is_vendored else bytes(project.sums).decode(),
         "selected": list(map(str, project.selected)),
         "private": [lists.to_json() for lists in private],
         "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
         "toolchain": GoSettings(os.environ).get("GOTOOLCHAIN"),
+        "mode": BuildMode.of(plain_build(directory), files).to_json(),
     }

@@ -24,6 +24,7 @@ from p2pmods.config.joined_swarms import Memberships
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import P2pmodsError, UserError, describe_error
 from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
+from p2pmods.gocmd.build_mode import BuildMode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -59,6 +60,7 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             environ=os.environ,
             is_launcher=True,
             project=project,
+            mode=BuildMode.of(go, project.files) if project else None,
             # Otherwise `go` would print the same explanation before the summary, once for each file.
             reports_failures=is_go and not _ERRORS_AS_DATA_FLAGS.intersection(command),
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
@@ -25,15 +26,28 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
         (printable(item["directory"], 1000), _readiness(item), _copies(item, is_running=is_running), _use(item))
         for item in projects
     ]
-    is_missing = any(item["missing"] > item.get("refused", 0) and item.get("exists") for item in projects)
+    readable = [item for item in projects if item.get("exists") and not item.get("problem")]
+    is_missing = any(item["missing"] > item.get("refused", 0) + item.get("direct", 0) for item in readable)
+    direct_advice = direct_files_advice() * any(item.get("direct") for item in readable)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
-    return [*lines, *(["", *notes] if notes else []), *hint_lines(advice)]
+    return [*lines, *(["", *notes] if notes else []), *hint_lines(advice, direct_advice)]
+
+
+def direct_files_advice() -> str:
+    """Return the hint for a project that lacks private modules in Go's module cache."""
+    restore = suggest("run --offline -- go mod download")
+    return (
+        "`go` does not request modules in GOPRIVATE or GONOPROXY from the node; "
+        f"run `go mod download` in the project, or `{restore}` to use the node's copies"
+    )
 
 
 def _readiness(project: ProjectReport) -> str:
     if project.get("exists") is False:
         return "directory not found"
+    if problem := project.get("problem"):
+        return f"unknown: {printable(problem.replace(project['directory'] + os.sep, ''), 300)}"
     if refusal := project.get("refusal"):
         return printable(refusal, 300)
     return f"{plural(project['missing'], 'file')} missing" if project["missing"] else "ready"

@@ -304,6 +304,9 @@ def test_without_the_go_command_check_falls_back_to_go_sum(
     with pytest.raises(UserError, match=f"missing go.sum entry for {C}"):
         check_command.check(project.root, None, as_json=False)
     project.write("vendor/modules.txt", "")
+    with pytest.raises(UserError, match="go mod vendor"):
+        check_command.check(project.root, None, as_json=False)
+    project.write("vendor/modules.txt", "".join(f"# {name.replace('@', ' ')}\n## explicit\n" for name in (A, B, C)))
     assert check_command.check(project.root, None, as_json=False) == 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 
 import pytest
@@ -15,6 +16,7 @@ from tests.cli.commands.test_init import SECRET, TEAM, impatient, machine  # noq
 from tests.cli.runner import is_one_error
 from tests.cli.world import COLOR, GREET, NEWER, World
 from tests.polling import wait_until
+from tests.projects.samples import write_files
 from tests.scripts import require_git
 
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")
@@ -44,6 +46,51 @@ async def test_the_list_is_edited_while_the_node_is_stopped(home):
         refused = await world.p2pmods("projects", action, home / "none")
         assert is_one_error(refused.err)
         assert message in refused.err
+
+
+async def readiness(world, project, **env):
+    """Return whether `projects`, `status` and `check` call the only project ready, and the output of the first."""
+    table = (await world.p2pmods("projects", **env)).out
+    count = json.loads((await world.p2pmods("status", "--json", **env)).out)["projects"]["ready"]
+    check = await world.p2pmods("check", cwd=project, **env)
+    return [" ready " in table, count == 1, check.status == 0], table
+
+
+@pytest.mark.go
+async def test_readiness_follows_the_files_of_every_build_at_once(home):
+    world = World(home)
+    project = world.project(GREET)
+    write_files(project, {"tools.mod": (project / "go.mod").read_text(), "tools.sum": world.sums[GREET]})
+    async with world.upstream.running():
+        assert (await world.p2pmods("get", ".", cwd=project, GOFLAGS="-modfile=tools.mod")).status == 0
+        assert (await world.p2pmods("get", ".", cwd=project)).status == 0
+    assert (await readiness(world, project))[0] == [True] * 3
+    tools = f"module example.com/main\ngo 1.21\nrequire {COLOR.path} {COLOR.version}\n"
+    write_files(project, {"tools.mod": tools, "tools.sum": world.sums[COLOR]})
+    assert (await readiness(world, project))[0] == [False] * 3
+    assert "-modfile=tools.mod" in (await world.p2pmods("check", cwd=project)).out
+    (project / "tools.mod").unlink()
+    assert (await readiness(world, project))[0] == [True] * 3
+    write_files(project, {"go.sum": "=======\n"})
+    verdicts, table = await readiness(world, project)
+    assert (verdicts, "unknown: go.sum" in table) == ([False] * 3, True)
+
+
+@pytest.mark.go
+async def test_only_the_module_cache_counts_for_a_path_that_bypasses_the_node(home):
+    world = World(home)
+    project = world.project(COLOR)
+    env = {"GOENV": str(home / "env"), "GOMODCACHE": str(home / "mod"), "CI": ""}
+    async with world.upstream.running():
+        assert (await world.p2pmods("get", ".", cwd=project, **env)).status == 0
+    (home / "env").write_text(f"GOPRIVATE={COLOR.path}\n")
+    verdicts, table = await readiness(world, project, **env)
+    assert (verdicts, "go mod download" in table) == ([False] * 3, True)
+    (home / "env").write_text(f"GOPRIVATE={COLOR.path}\nGONOPROXY=p2pmods\n")
+    assert (await readiness(world, project, **env))[0] == [True] * 3
+    (home / "env").write_text(f"GOPRIVATE={COLOR.path}\n")
+    shutil.copytree(world.data / "modules", home / "mod" / "cache" / "download")
+    assert (await readiness(world, project, **env))[0] == [True] * 3
 
 
 @needs_linux
