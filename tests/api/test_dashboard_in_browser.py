@@ -178,7 +178,7 @@ def quiet_peer(node: str, name: str) -> dict[str, Any]:
     nothing = {"files": 0, "bytes": 0}
     about = {"node_id": node, "name": name, "version": None, "address": None, "state": "alive", "swarm": "public"}
     link = {"rtt_ms": 1.0, "linked": True, "given": nothing, "received": nothing, "giving": None, "receiving": None}
-    return about | link | {"swarms": ["public"], "teammate": False}
+    return about | link | {"swarms": ["public"], "teammate": False, "not_uploading": None}
 
 
 async def test_dashboard_shows_the_verdict_the_team_and_compiled_packages(
