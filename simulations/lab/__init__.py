@@ -10,6 +10,7 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `breakages`: `origin_failures.py`.
 - `canary`: `privacy_canary.py` and `team_privacy.py`, with `capture.py` and `leak_search.py`.
 - `team`: `team_setup.py`, with `office.py` and `workstation.py`.
+- `day`: the package `day`.
 - `server`: `server.py`, on the network of the `bucket` benchmark.
 - `compiled`: `build_cache.py`.
 - `arrival`: `simultaneous_start.py`.

@@ -39,6 +39,8 @@ from simulations.lab import (
     upgrade,
 )
 from simulations.lab.caddy_subsets import make_subsets
+from simulations.lab.day import runner as day_runner
+from simulations.lab.day.catalog import real_catalog, synthetic_catalog
 from simulations.lab.fault_runner import FaultRunner, format_verdicts
 from simulations.lab.faults import FAULTS
 from simulations.lab.flash_crowd import FlashCrowd, StormResult
@@ -249,6 +251,21 @@ def _outage(options: argparse.Namespace, base: Path) -> int:
     return _in_office(options, base, outage_drill.CASES)
 
 
+def _day(options: argparse.Namespace, base: Path) -> int:
+    if options.real:
+        catalog = real_catalog(options.cache, os.environ, options.upstream)
+    else:
+        catalog = synthetic_catalog(base / "catalog")
+    plan = day_runner.make_plan(base / "programs", catalog, _go(), options.steps, options.checkout, options.older)
+    days = []
+    for day in day_runner.run_days(plan, base, range(options.seed, options.seed + options.days), options.jobs):
+        print(day.describe(), flush=True)
+        days.append(day)
+    print(_aligned(day_runner.table(days)), day_runner.summary(days), sep="\n\n")
+    _write(options, [asdict(day) for day in days])
+    return 1 if any(day.failures for day in days) else 0
+
+
 def _in_office(options: argparse.Namespace, base: Path, cases: Mapping[str, Callable[[Office], None]]) -> int:
     options.project = "caddy"
     project, checks = _project(options, base), []
@@ -333,6 +350,7 @@ _SCENARIOS: Final = {
     "team": _team_setup,
     "admin": _team_administration,
     "outage": _outage,
+    "day": _day,
     "replication": _replication_cost,
     "server": _server,
     "sleeper": _suspend_resume,
@@ -431,6 +449,20 @@ def _parser() -> argparse.ArgumentParser:
         default="own",
         metavar="KIND,…",
         help="use these kinds of swarm: own (a team), public or, only in `quiet`, both (default: own)",
+    )
+    add("--seed", type=int, default=1, metavar="N", help="start `day` with this random seed (default: 1)")
+    add("--days", type=int, default=1, metavar="N", help="run `day` with N consecutive seeds (default: 1)")
+    add("--jobs", type=int, default=1, metavar="N", help="run N seeds of `day` at a time (default: 1)")
+    add(
+        "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
+    )
+    add("--real", action="store_true", help="use real modules in `day`, instead of generated ones")
+    add(
+        "--checkout",
+        type=Path,
+        default=ROOT,
+        metavar="DIR",
+        help="run the p2pmods in DIR in `day` (default: this one)",
     )
     nodes = parser.add_mutually_exclusive_group()
     nodes.add_argument(

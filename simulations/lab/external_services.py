@@ -54,8 +54,8 @@ class ExternalServices:
 
 
 @contextmanager
-def code_host_names(lab: Lab) -> Iterator[None]:
-    """Make the code host's name, and no other, resolvable on every machine of the lab."""
+def code_host_names(lab: Lab, *aliases: str) -> Iterator[None]:
+    """Make the code host's name and its `aliases`, and no other, resolvable on every machine of the lab."""
     lab.upstream.run("ip", "addr", "add", f"{_ADDRESS}/32", "dev", "eth0")
     lab.router.run("ip", "route", "add", "default", "via", UPSTREAM)
     machines = (lab.upstream, lab.router, *lab.hosts)
@@ -63,7 +63,7 @@ def code_host_names(lab: Lab) -> Iterator[None]:
         for machine in machines:
             directory = _NETNS_CONFIG / machine.namespace
             directory.mkdir(parents=True)
-            (directory / "hosts").write_text(f"127.0.0.1 localhost\n{_ADDRESS} {CODE_HOST}\n")
+            (directory / "hosts").write_text(f"127.0.0.1 localhost\n{_ADDRESS} {' '.join([CODE_HOST, *aliases])}\n")
             (directory / "resolv.conf").write_text("nameserver 127.0.0.1\n")
         yield
     finally:
@@ -87,23 +87,29 @@ def running_external_services(
 
     `recorded` and `unrecorded` are libraries in addition to the usual ones. The database does not list the latter.
     """
-    base.mkdir(parents=True)
-    authority = trustme.CA()
-    certificate = authority.issue_cert(CODE_HOST)
-    authority.cert_pem.write_to_path(str(base / "ca.pem"))
-    certificate.private_key_and_cert_chain_pem.write_to_path(str(base / "host.pem"))
-    tls_environ = {"SSL_CERT_FILE": str(base / "ca.pem"), "GIT_SSL_CAINFO": str(base / "ca.pem")}
-    code_host.create_repositories(base / "repositories", CODE_HOST, [*recorded, *unrecorded])
     records = base / "records.json"
     with ExitStack() as stack:
-        arguments = ["simulations.lab.code_host", str(base / "repositories"), str(base / "host.pem")]
-        host = stack.enter_context(_service(lab, arguments, environ))
+        host, tls_environ = stack.enter_context(running_code_host(lab, base, environ))
+        code_host.create_repositories(base / "repositories", CODE_HOST, [*recorded, *unrecorded])
         seen = hash_modules(visitor, tls_environ, recorded)
         records.write_text(json.dumps(seen))
         arguments = ["simulations.lab.sumdb", str(records), str(sumdb.PORT)]
         stack.enter_context(_service(lab, arguments, environ))
         modules = {path: version for path, version, *_ in seen}
         yield ExternalServices(lab, base / "repositories", host, tls_environ, modules)
+
+
+@contextmanager
+def running_code_host(lab: Lab, base: Path, environ: Mapping[str, str]) -> Iterator[tuple[Child, dict[str, str]]]:
+    """Serve `base`/repositories. Yield the process, and the variables that make programs trust it."""
+    base.mkdir(parents=True)
+    authority = trustme.CA()
+    certificate = authority.issue_cert(CODE_HOST)
+    authority.cert_pem.write_to_path(str(base / "ca.pem"))
+    certificate.private_key_and_cert_chain_pem.write_to_path(str(base / "host.pem"))
+    arguments = ["simulations.lab.code_host", str(base / "repositories"), str(base / "host.pem")]
+    with _service(lab, arguments, environ) as host:
+        yield host, {"SSL_CERT_FILE": str(base / "ca.pem"), "GIT_SSL_CAINFO": str(base / "ca.pem")}
 
 
 @contextmanager

@@ -53,9 +53,21 @@ class Host:
 
     def kill_processes(self) -> None:
         """Send SIGKILL to every process in this namespace, including those that detached from their parent."""
+        self._signal_processes(signal.SIGKILL)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Suspend the processes that are in this namespace for the duration of the block."""
+        self._signal_processes(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._signal_processes(signal.SIGCONT)
+
+    def _signal_processes(self, number: int) -> None:
         for pid in _run("ip", "netns", "pids", self.namespace).split():
             with suppress(ProcessLookupError):
-                os.kill(int(pid), signal.SIGKILL)
+                os.kill(int(pid), number)
 
     def plug_in(self) -> None:
         """Bring the interface up again and restore the default route, which was lost when it went down."""

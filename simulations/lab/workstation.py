@@ -62,19 +62,29 @@ class Workstation(Machine):
         """
         return self.host.command("sh", "-c", '"$@"; exit', "sh", str(self._go), *arguments)
 
-    def p2pmods(self, *arguments: str, check: bool = True, program: Path | None = None) -> str:
-        """Run p2pmods, in a copy of `program` if one is given, and return its output.
+    def p2pmods(
+        self,
+        *arguments: str,
+        check: bool = True,
+        program: Path | None = None,
+        environ: Mapping[str, str] | None = None,
+    ) -> str:
+        """Run p2pmods with the additional variables `environ`, in a copy of `program` if given. Return its output.
 
         If `check` is true, raises BenchFailed if the command fails.
         """
         command = self.host.command(*python("-m", "p2pmods", *arguments))
-        done = self._run(command, self.directory if program is None else self._copy(program))
+        done = self._run(command, self.directory if program is None else self._copy(program), environ)
         status = f"[exit status {done.returncode}]\n" if done.returncode else ""
         with self.transcript.open("a") as file:
             file.write(f"{self.name}$ {shlex.join(['p2pmods', *arguments])}\n{done.stdout}{status}\n")
         if check and done.returncode:
             raise BenchFailed(f"{self.name}: p2pmods {arguments[0]}: {done.stdout.strip()[-600:]}")
         return done.stdout
+
+    def succeeds(self, *arguments: str, directory: Path) -> bool:
+        """Return whether p2pmods exits with status 0 in `directory`."""
+        return self._run(self.host.command(*python("-m", "p2pmods", *arguments)), directory).returncode == 0
 
     def run_go(self, *arguments: str) -> None:
         """Run `go` outside any module. Raises BenchFailed if it fails."""
@@ -121,12 +131,14 @@ class Workstation(Machine):
             shutil.copytree(program, copy)
         return copy
 
-    def _run(self, command: list[str], directory: Path) -> subprocess.CompletedProcess[str]:
+    def _run(
+        self, command: list[str], directory: Path, environ: Mapping[str, str] | None = None
+    ) -> subprocess.CompletedProcess[str]:
         try:
             return subprocess.run(
                 command,
                 cwd=directory,
-                env=self.settings(),
+                env={**self.settings(), **(environ or {})},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,

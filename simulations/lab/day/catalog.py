@@ -1,0 +1,163 @@
+"""The public modules that the team works with: tiny generated ones, or Gin, Cobra, stringer and a few others."""
+
+from __future__ import annotations
+
+import shutil
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
+from p2pmods.gomod.module import ModuleVersion
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.testing.sumdb import ForkableLog
+from simulations.bench.children import Child
+from simulations.bench.nodes import running_node
+from simulations.bench.plan import FULL
+from simulations.bench.upstream import Publisher
+from simulations.bench.workspace import Proxy, open_workspace, users_proxy
+from simulations.lab.projects import VERIFICATION_TIMEOUT
+from simulations.lab.synthetic_projects import write_project
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+    from pathlib import Path
+
+VERSIONS: Final = ("v1.0.0", "v1.1.0", "v1.2.0")  # Of every generated module.
+GO_LINE: Final = "go 1.25.0"  # In the go.mod of every project.
+_LIBRARIES: Final = 20
+_TOOLS: Final = 6
+
+
+@dataclass(frozen=True, slots=True)
+class Package:
+    """An import path, and the versions of its module from oldest to newest."""
+
+    path: str
+    versions: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Catalog:
+    """Libraries and tools. `modules` has their files and checksum records, in the layout of a proxy.
+
+    `sumdb_key` is the key that signs those records as sum.golang.org. `build` is the command that builds a project.
+    """
+
+    modules: Path
+    sumdb_key: str
+    build: str
+    libraries: Sequence[Package]
+    tools: Sequence[Package]
+
+
+_REAL_LIBRARIES: Final = (
+    Package("github.com/gin-gonic/gin", ("v1.9.1", "v1.10.0", "v1.10.1")),
+    Package("github.com/spf13/cobra", ("v1.8.1", "v1.9.1", "v1.10.1")),
+    Package("golang.org/x/sync/errgroup", ("v0.16.0", "v0.17.0", "v0.18.0")),
+    Package("github.com/google/uuid", ("v1.4.0", "v1.5.0", "v1.6.0")),
+    Package("github.com/google/go-cmp/cmp", ("v0.5.9", "v0.6.0", "v0.7.0")),
+    Package("github.com/BurntSushi/toml", ("v1.3.2", "v1.4.0", "v1.5.0")),
+    Package("github.com/gorilla/mux", ("v1.7.4", "v1.8.0", "v1.8.1")),
+)
+_REAL_TOOLS: Final = (
+    Package("golang.org/x/tools/cmd/stringer", ("v0.36.0", "v0.37.0", "v0.38.0")),
+    Package("github.com/cpuguy83/go-md2man/v2", ("v2.0.5", "v2.0.6", "v2.0.7")),
+)
+
+
+def go_source(package: str, *imports: str) -> str:
+    """Return a Go file that only imports these packages."""
+    lines = "".join(f'import _ "{path}"\n' for path in imports)
+    return f"package {package}\n\n{lines}" + ("\nfunc main() {}\n" if package == "main" else "")
+
+
+def synthetic_catalog(directory: Path) -> Catalog:
+    """Generate modules that import nothing from the standard library, so that they compile in milliseconds.
+
+    Each has a dependency of its own. It also requires a module that it does not import, whose files only commands
+    such as `go list -m all` request.
+    """
+    publisher = Publisher()
+    publisher.log = ForkableLog(PUBLIC_NAME, "day")
+    libraries = [f"example.org/lib{number}" for number in range(_LIBRARIES)]
+    tools = [f"example.org/tool{number}" for number in range(_TOOLS)]
+    published = []
+    for path in (*libraries, *tools):
+        published.append(_publish(publisher, f"{path}-unused", VERSIONS[0]))
+        for version in VERSIONS:
+            dependency = _publish(publisher, f"{path}-dep", version)
+            unused = ModuleVersion(f"{path}-unused", VERSIONS[0])
+            published += [dependency, _publish(publisher, path, version, [dependency, unused])]
+    project = write_project("day", directory, publisher, published)
+    return Catalog(
+        project.modules,
+        publisher.log.verifier_key,
+        "go build ./...",
+        [Package(f"{path}/sub" if number % 2 else path, VERSIONS) for number, path in enumerate(libraries)],
+        [Package(f"{path}/cmd/tool", VERSIONS) for path in tools],
+    )
+
+
+def _publish(publisher: Publisher, path: str, version: str, required: Sequence[ModuleVersion] = ()) -> ModuleVersion:
+    """Publish a module whose packages import the first of the modules that it requires."""
+    module = ModuleVersion(path, version)
+    imports = [item.path for item in required[:1]]
+    files = {
+        "go.mod": f"module {path}\n\ngo 1.21\n" + "".join(f"require {it.path} {it.version}\n" for it in required),
+        "lib.go": go_source("lib", *imports),
+        "sub/sub.go": go_source("sub", *imports),
+        "cmd/tool/main.go": go_source("main", *imports),
+    }
+    data = make_module_zip(module, {name: text.encode() for name, text in files.items()})
+    publisher.publish(module, files["go.mod"].encode(), data)
+    return module
+
+
+def real_catalog(cache: Path, environ: Mapping[str, str], upstream: str | None) -> Catalog:
+    """Return the real modules from `cache`, downloading them from the user's upstream the first time.
+
+    Builds with them use `-n`, which loads every package but compiles none.
+    """
+    modules = cache / "day" / "modules"
+    if not modules.exists():
+        shutil.rmtree(modules.parent, ignore_errors=True)
+        data = modules.with_name("node")
+        _download(data, environ, upstream)
+        _write_version_lists(data / "modules")
+        (data / "modules").rename(modules)
+        shutil.rmtree(data)
+    return Catalog(modules, PUBLIC_KEY, "go build -n ./...", _REAL_LIBRARIES, _REAL_TOOLS)
+
+
+def _download(data: Path, environ: Mapping[str, str], upstream: str | None) -> None:
+    """Use every version with `go`, through a node that stores the files and their checksum records in `data`."""
+    with open_workspace(FULL) as workspace, workspace.module_cache() as cache:
+        proxy = users_proxy(workspace.go, environ, upstream)
+        with running_node(workspace, data, proxy) as node:
+            settings = workspace.environ(Proxy(node.url, proxy.gosumdb), GOMODCACHE=str(cache))
+            deadline = workspace.plan.download_deadline
+            work = workspace.disk / "work"
+            work.mkdir()
+            for line in _download_commands():
+                with Child(["sh", "-c", line], directory=work, environ=settings, deadline=deadline) as go:
+                    go.finish()
+            node.require_proven(VERIFICATION_TIMEOUT)
+
+
+def _download_commands() -> Iterable[str]:
+    for package in (*_REAL_LIBRARIES, *_REAL_TOOLS):
+        for version in package.versions:
+            yield (
+                f"printf 'module m\\n{GO_LINE}\\ntool {package.path}\\n' >go.mod && go get {package.path}@{version}"
+                " && go mod tidy && go list -m all && go mod download all"
+            )
+
+
+def _write_version_lists(modules: Path) -> None:
+    """List the versions that have a zip, so that the mirror is complete up to each module's latest version."""
+    versions = defaultdict(list)
+    for file in sorted(modules.rglob("@v/*.zip")):
+        versions[file.parent].append(file.stem)
+    for directory, names in versions.items():
+        (directory / "list").write_text("".join(f"{name}\n" for name in names))

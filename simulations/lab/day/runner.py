@@ -1,0 +1,165 @@
+"""Runs one day for each seed, and reports the results.
+
+A day has four parts: random work, a pause in which everyone is online, a little more work, and the outage. A command
+must work during the outage if its member ran it before the pause or is still online.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from multiprocessing import get_context
+from textwrap import indent
+from typing import TYPE_CHECKING, Final
+
+from simulations.bench.children import BenchFailed
+from simulations.bench.workspace import ROOT
+from simulations.lab.day.outage import IN_CI, MIXED, ON_MEMBER, PRIVACY, Outage, Result
+from simulations.lab.day.site import FAILURES, MEMBERS, Place, Programs, copy_checkout, copy_go, open_site
+from simulations.lab.day.work import Workday
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from simulations.lab.day.catalog import Catalog
+    from simulations.lab.day.site import Site
+
+COPY_TIME: Final = 120.0  # Seconds for which everyone is online after the day's work.
+STEPS: Final = 17  # Enough for each kind of work to come up.
+FIRST_WAIT_TARGET: Final = 5.0  # Seconds that a member's first command may wait for dead hosts.
+LATER_WAIT_TARGET: Final = 1.0
+_LATE_STEPS: Final = 2
+_COMPLETION: Final = "the day runs to its end"
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What all seeds have in common. In a mixed team, every second member runs an older version."""
+
+    catalog: Catalog
+    programs: Programs
+    steps: int
+    is_mixed: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Day:
+    """The history and the results of one seed."""
+
+    seed: int
+    is_mixed: bool
+    history: list[str] = field(default_factory=list)
+    results: list[Result] = field(default_factory=list)
+
+    @property
+    def failures(self) -> list[Result]:
+        """The failed checks. A mixed team has only the promises that its older version made."""
+        failed = [result for result in self.results if result.failure]
+        return [result for result in failed if not self.is_mixed or result.check in (MIXED, PRIVACY, _COMPLETION)]
+
+    def describe(self) -> str:
+        """Return one line if the day passed, and otherwise its history and its failures too."""
+        commands = [result for result in self.results if result.check in (ON_MEMBER, IN_CI)]
+        worked = sum(not result.failure for result in commands)
+        verdict = "FAILED" if self.failures else "passed"
+        lines = [f"seed {self.seed} {verdict}: {worked} of {len(commands)} commands worked"]
+        lines += self.history if self.failures else []
+        for result in self.failures:
+            lines += [f"{result.check}: {result.machine}: {result.subject}", indent(result.failure, "    ")]
+        return "\n".join(lines)
+
+
+def make_plan(
+    directory: Path, catalog: Catalog, go: Path, steps: int, checkout: Path = ROOT, older: Path | None = None
+) -> Plan:
+    """Copy the programs to `directory`. Every machine runs `checkout`, unless some run `older`."""
+    first = copy_checkout(checkout, directory / "new", catalog.sumdb_key)
+    second = first if older is None else copy_checkout(older, directory / "old", catalog.sumdb_key)
+    checkouts = {name: second if number % 2 else first for number, name in enumerate(MEMBERS)}
+    programs = Programs(copy_go(go, directory / "go", catalog.sumdb_key), checkouts)
+    return Plan(catalog, programs, steps, is_mixed=older is not None)
+
+
+def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterator[Day]:
+    """Run `jobs` seeds at a time, each in its own process and lab."""
+    with ProcessPoolExecutor(jobs, mp_context=get_context("fork")) as pool:
+        yield from pool.map(partial(run_day, plan, base), seeds)
+
+
+def run_day(plan: Plan, base: Path, seed: int) -> Day:
+    rng = random.Random(seed)
+    with open_site(base / f"seed{seed}", plan.catalog, plan.programs) as site:
+        day = Workday(site, plan.catalog, rng, has_vpn=not plan.is_mixed)
+        outage = Outage(site, day)
+        try:
+            _work_until_outage(plan, site, day, outage, rng)
+            outage.isolate_saved_disks()
+            outage.check_claims()
+            if plan.is_mixed:
+                outage.check_copies_between_versions()
+            outage.check_privacy()
+        except BenchFailed as error:
+            outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
+    return Day(seed, plan.is_mixed, day.history, outage.results)
+
+
+def _work_until_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
+    day.begin()
+    day.work(plan.steps)
+    day.gather()
+    day.note("everyone", f"is online for {COPY_TIME:.0f} s")
+    time.sleep(COPY_TIME)
+    copied = len(day.runs)
+    day.work_late(0 if plan.is_mixed else _LATE_STEPS)
+
+    proxy, git_host = (rng.choice(list(FAILURES)) for _ in range(2))
+    day.note("outage", f"the module proxy {proxy}, and the Git host {git_host}")
+    site.fail(proxy, git_host)
+    laptops = [member for member in site.members if member is not site.desktop]
+    for member in rng.sample(laptops, rng.choice([0, 1, 1, 1, 2])):
+        day.go_to(member, Place.OFFLINE)
+    for member in rng.sample(site.online(), rng.randint(0, len(site.online()))):
+        day.clean(member)
+    outage.save_claims()
+
+    due = [*day.runs[:copied], *(run for run in day.runs[copied:] if run.member in site.online())]
+    runs = list({(run.command.line, run.command.source): run for run in reversed(due)}.values())
+    attempts = [(member, run) for member in site.online() for run in runs]
+    outage.repeat_on_members(rng.sample(attempts, len(attempts)))
+    outage.repeat_in_ci(rng.sample(runs, len(runs)))
+
+
+def table(days: Sequence[Day]) -> list[tuple[str, ...]]:
+    """Return the number of passed checks of each kind."""
+    results = [result for day in days for result in day.results]
+    totals = Counter((result.check, result.kind) for result in results)
+    passed = Counter((result.check, result.kind) for result in results if not result.failure)
+    rows = [(*key, str(passed[key]), str(total)) for key, total in sorted(totals.items())]
+    return [("check", "kind", "passed", "of"), *rows]
+
+
+def summary(days: Sequence[Day]) -> str:
+    commands = [result for day in days for result in day.results if result.check in (ON_MEMBER, IN_CI)]
+    first: dict[tuple[int, str], float] = {}
+    later = []
+    for day in days:
+        for result in (result for result in day.results if result.check == ON_MEMBER):
+            if (day.seed, result.machine) in first:
+                later.append(result.waited)
+            else:
+                first[day.seed, result.machine] = result.waited
+    lines = [
+        f"{sum(not day.failures for day in days)} of {len(days)} seeds passed",
+        f"{sum(not result.failure for result in commands)} of {len(commands)} commands worked",
+    ]
+    for name, waits, target in (("first", [*first.values()], FIRST_WAIT_TARGET), ("later", later, LATER_WAIT_TARGET)):
+        lines.append(
+            f"the members' {name} commands waited at most {max(waits, default=0):.1f} s;"
+            f" {sum(wait > target for wait in waits)} of {len(waits)} waited more than {target:.0f} s"
+        )
+    return "\n".join(lines)

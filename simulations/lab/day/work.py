@@ -1,0 +1,350 @@
+"""A team's random day of work with `git` and `go`, and the record of it from which the checks are derived."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from simulations.lab.day.catalog import GO_LINE, VERSIONS, Package, go_source
+from simulations.lab.day.site import PRIVATE_PATTERN, Place
+from simulations.lab.team_setup import find_invite
+from simulations.lab.workstation import TEAM
+from simulations.virtual.git_repos import GitHost, git
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from simulations.lab.day.catalog import Catalog
+    from simulations.lab.day.site import Site
+    from simulations.lab.workstation import Workstation
+
+    Action = Callable[[Workstation], None]
+
+RECONNECT_TIME: Final = 30.0  # Seconds that a machine gets to find its team after it has moved.
+RELEASES: Final = 3  # The number of newest release tags that must build.
+_REPOSITORIES: Final = ("api", "web")
+_FORK: Final = "web"  # Clones of this repository have a second remote, `upstream`.
+_PRIVATE_LIBRARIES: Final = 4
+_NESTED_MODULE: Final = "worker"  # The directory of each repository's second module, which no member builds.
+_COMMIT: Final = "git add -A && git commit -q --allow-empty -m change"
+_QUERIES: Final = ("go list -m all", "go list -m -u all", "go mod download", "go mod tidy", "go mod graph")
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A command line, and a copy of the directory in which it runs. `kind` groups the results."""
+
+    kind: str
+    line: str
+    source: Path
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """A command that `member` ran, or that its work makes necessary. `step` is its line in the history."""
+
+    command: Command
+    member: Workstation
+    step: int
+
+
+class Workday:
+    """Does the work and records it. The methods that take a member are the things that a member can do.
+
+    `runs` has the commands that must work later, and `builds` the command with which each member last built each of
+    its directories. Neither depends on any output of p2pmods. A command that fails raises BenchFailed.
+    """
+
+    def __init__(self, site: Site, catalog: Catalog, rng: random.Random, *, has_vpn: bool) -> None:
+        self.history: list[str] = []
+        self.runs: list[Run] = []
+        self.builds: dict[Workstation, dict[Path, str]] = {member: {} for member in site.members}
+        self.ci_value = ""
+        self.build_line = catalog.build
+        self._site = site
+        self._catalog = catalog
+        self._rng = rng
+        self._online_places = [Place.OFFICE, Place.HOME] if has_vpn else [Place.OFFICE]
+        self._start = time.monotonic()
+        self._moved_at = -RECONNECT_TIME
+        self._private = [
+            Package(f"{PRIVATE_PATTERN}/lib{number}" + "/sub" * (number % 2), VERSIONS)
+            for number in range(_PRIVATE_LIBRARIES)
+        ]
+        self._published: list[tuple[Workstation, Package]] = []
+        self._names = 0
+
+    def note(self, who: str, text: str) -> None:
+        """Add a line to the history."""
+        self.history.append(f"{len(self.history) + 1:3} {time.monotonic() - self._start:4.0f} s  {who}: {text}")
+
+    def begin(self) -> None:
+        """Fill the Git host, and set up the team with one command per machine."""
+        host = GitHost(self._site.repositories)
+        for number in range(_PRIVATE_LIBRARIES):
+            path = f"{PRIVATE_PATTERN}/lib{number}"
+            for version in VERSIONS:
+                files = {"go.mod": _go_mod(path), "lib.go": go_source("lib"), "sub/sub.go": go_source("sub")}
+                host.commit(path, {**files, "VERSION": version}, version)
+        for name in _REPOSITORIES:
+            self._create_repository(name)
+        first, *others = self._site.members
+        invite = find_invite(first.p2pmods("team", "create", TEAM, "--private", PRIVATE_PATTERN, "--yes"))
+        for member in others:
+            member.p2pmods("join", invite, "--yes")
+        self.ci_value = first.p2pmods("team", "invite", "--ci", "ci", "--address", self._site.desktop.host.address)
+        self.ci_value = self.ci_value.split()[-1]
+
+    def work(self, steps: int) -> None:
+        """Let random members do random things. Each kind of work comes up once before any comes up again."""
+        actions = [*self._coding(), self.tag, self.branch, self.fetch, self.fetch, self.clean, self.move, self.move]
+        self._perform(actions, steps)
+
+    def work_late(self, steps: int) -> None:
+        """Like `work`, but only with things that the member's own machine can repeat without time for copying."""
+        self._perform(self._coding(), steps)
+
+    def _coding(self) -> list[Action]:
+        in_repository = [self.add, self.add, self.upgrade, self.query, self.generate]
+        return [*in_repository, self.run_tool, self.try_module, self.use_modfile, self.use_workspace, self.publish]
+
+    def _perform(self, actions: Sequence[Action], steps: int) -> None:
+        deck: list[Action] = []
+        for _ in range(steps):
+            deck = deck or self._rng.sample(actions, len(actions))
+            deck.pop()(self._rng.choice(self._site.online()))
+
+    def gather(self) -> None:
+        """Bring every member online, and record the tags and branches that the members' clones have."""
+        self._reconnect()
+        for member in self._site.members:
+            for clone in (member.directory / "src" / name for name in _REPOSITORIES):
+                if clone.exists():
+                    self._record_refs(member, clone)
+
+    def snapshot(self, directory: Path) -> Path:
+        """Return a copy of the files in `directory`. Equal directories have the same copy."""
+        files = [file for file in sorted(directory.rglob("*")) if file.is_file() and ".git" not in file.parts]
+        contents = [(file.relative_to(directory), file.read_bytes()) for file in files]
+        copy = self._site.base / "sources" / hashlib.sha256(repr(contents).encode()).hexdigest()[:8]
+        if not copy.exists():
+            shutil.copytree(directory, copy, ignore=shutil.ignore_patterns(".git"))
+        return copy
+
+    def add(self, member: Workstation) -> None:
+        clone = self._pull(member)
+        self._add_dependency(member, clone, [*self._catalog.libraries, *self._private * 2])
+        self._build(member, clone)
+        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+
+    def upgrade(self, member: Workstation) -> None:
+        clone = self._pull(member)
+        package = self._rng.choice(self._imported(clone))
+        self._go(
+            member, clone, "upgrade", f"go get {package.path}@{self._rng.choice(['latest', package.versions[-1]])}"
+        )
+        self._go(member, clone, "upgrade", "go mod tidy")
+        self._build(member, clone)
+        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+
+    def branch(self, member: Workstation) -> None:
+        clone = self._pull(member)
+        self._shell(member, clone, f"git switch -q -c {self._name('feature')}")
+        self._add_dependency(member, clone, [*self._catalog.libraries, *self._private * 2])
+        self._build(member, clone)
+        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD && git switch -q main")
+
+    def tag(self, member: Workstation) -> None:
+        clone, version = self._pull(member), self._name("v2.0.")
+        self._shell(member, clone, f"git tag {version} && git push -q origin {version}")
+
+    def fetch(self, member: Workstation) -> None:
+        """Fetch a commit of the contributor's with a new dependency, and do not build it."""
+        clone, contributor = self._pull(member), self._site.contributor
+        work = contributor.directory / "src" / clone.name
+        targets = [("origin", "main"), ("origin", self._name("bot")), ("upstream", "main")]
+        remote, branch = self._rng.choice(targets if clone.name == _FORK else targets[:-1])
+        self._shell(contributor, work, f"git fetch -q {remote} && git reset -q --hard {remote}/main")
+        self._add_dependency(contributor, work, self._catalog.libraries)
+        self._shell(contributor, work, f"{_COMMIT} && git push -q {remote} HEAD:refs/heads/{branch}")
+        self._shell(member, clone, "git fetch -q --all")
+
+    def query(self, member: Workstation) -> None:
+        clone = self._pull(member)
+        self._go(member, clone, "query", self._rng.choice(_QUERIES))
+        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+
+    def generate(self, member: Workstation) -> None:
+        clone = self._pull(member)
+        (clone / "generate.go").write_text(f"package app\n\n//go:generate go run -n {self._tool()}\n")
+        self._go(member, clone, "tool", "go generate ./...")
+        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+
+    def run_tool(self, member: Workstation) -> None:
+        verb = self._rng.choice(["run", "install"])
+        self._go(member, self._directory(member, "empty"), "tool", f"go {verb} -n {self._tool()}")
+
+    def try_module(self, member: Workstation) -> None:
+        """Use a public and a private package in a new module outside Git."""
+        directory = self._module(self._directory(member, "scratch"))
+        published = [package for author, package in self._published if author in self._site.online()]
+        if published:  # Only a teammate has such a module.
+            time.sleep(max(self._moved_at + RECONNECT_TIME - time.monotonic(), 0))
+        for packages in (self._catalog.libraries, published or self._private):
+            self._add_dependency(member, directory, packages)
+        self._build(member, directory)
+
+    def use_modfile(self, member: Workstation) -> None:
+        directory = self._module(self._directory(member, "tools"))
+        shutil.copy(directory / "go.mod", directory / "tools.mod")
+        self._go(member, directory, "tool", f"go get -modfile=tools.mod -tool {self._tool()}")
+        self._build(member, directory, "go build -n -modfile=tools.mod tool")
+
+    def use_workspace(self, member: Workstation) -> None:
+        directory = self._directory(member, "workspace")
+        for name in ("a", "b"):
+            self._add_dependency(member, self._module(directory / name), self._catalog.libraries)
+        self._shell(member, directory, "go work init a b")
+        self._build(member, directory, self.build_line.replace("./...", "./a/... ./b/..."))
+
+    def publish(self, member: Workstation) -> None:
+        """Publish a private module that is on no Git host."""
+        directory = self._module(self._directory(member, "widget"))
+        package = Package(f"{PRIVATE_PATTERN}/{directory.name}", VERSIONS[:1])
+        self._shell(member, directory, f"git init -q && {_COMMIT}")
+        self.note(member.name, f"p2pmods publish {VERSIONS[0]} {directory.name}")
+        member.p2pmods("publish", VERSIONS[0], str(directory))
+        self._published.append((member, package))
+        line = f"go mod download {package.path}@{VERSIONS[0]}"
+        self._record(member, self._directory(member, "empty"), "published", line)
+
+    def clean(self, member: Workstation) -> None:
+        for cache in self._rng.sample(["go", "p2pmods"], self._rng.randint(1, 2)):
+            if cache == "go":
+                self._shell(member, member.directory, "go clean -modcache")
+            else:
+                self.note(member.name, "p2pmods clean")
+                member.p2pmods("clean")
+
+    def move(self, _: Workstation) -> None:
+        """Move one laptop. One that was offline comes back first."""
+        self._reconnect()
+        laptop = self._rng.choice([member for member in self._site.members if member is not self._site.desktop])
+        places = [place for place in (*self._online_places, Place.OFFLINE) if place is not self._site.places[laptop]]
+        self.go_to(laptop, self._rng.choice(places))
+
+    def go_to(self, member: Workstation, place: Place) -> None:
+        self.note(member.name, f"is now {place}")
+        self._site.move(member, place)
+        self._moved_at = time.monotonic()
+
+    def _reconnect(self) -> None:
+        for member in self._site.members:
+            if self._site.places[member] is Place.OFFLINE:
+                self.go_to(member, self._rng.choice(self._online_places))
+
+    def _create_repository(self, name: str) -> None:
+        """Let the contributor create a repository with two modules and a release that needs older dependencies."""
+        contributor = self._site.contributor
+        remotes = {"origin": name, "upstream": f"{name}-upstream"} if name == _FORK else {"origin": name}
+        work = self._module(contributor.directory / "src" / name)
+        contributor.shell("git init -q -b main", work)
+        libraries = self._rng.sample(self._catalog.libraries, 3)
+        self._import(contributor, self._module(work / _NESTED_MODULE), libraries[0], libraries[0].versions[0])
+        self._import(contributor, work, libraries[1], libraries[1].versions[0])
+        contributor.shell(f"{_COMMIT} && git tag v1.0.0", work)
+        for package in (libraries[1], libraries[2], self._rng.choice(self._private)):
+            self._import(contributor, work, package, package.versions[1])
+        contributor.shell(f"go mod tidy && {_COMMIT}", work)
+        for remote, repository in remotes.items():
+            bare = self._site.repositories / PRIVATE_PATTERN / repository / ".git"
+            bare.mkdir(parents=True)
+            git(bare, "init", "-q", "--bare", "-b", "main")
+            git(bare, "config", "http.receivepack", "true")
+            contributor.shell(f"git remote add {remote} {_url(repository)} && git push -q --tags {remote} main", work)
+
+    def _pull(self, member: Workstation) -> Path:
+        """Clone or update a random repository, build it, and return its directory."""
+        name = self._rng.choice(_REPOSITORIES)
+        clone = member.directory / "src" / name
+        if clone.exists():
+            self._shell(member, clone, "git pull -q --ff-only")
+        else:
+            self._shell(member, member.directory, f"git clone -q {_url(name)} src/{name}")
+            if name == _FORK:
+                self._shell(member, clone, f"git remote add -f upstream {_url(f'{name}-upstream')}")
+        self._build(member, clone)
+        return clone
+
+    def _record_refs(self, member: Workstation, clone: Path) -> None:
+        tags = member.shell("git tag --sort=-version:refname", clone).stdout.split()[:RELEASES]
+        branches = member.shell("git for-each-ref --format='%(refname)' refs/remotes", clone).stdout.split()
+        for kind, ref in [("release tag", tag) for tag in tags] + [("fetched branch", name) for name in branches]:
+            tree = self._directory(member, "tree")
+            member.shell(f"git archive {ref} | tar -x -C {tree}", clone)
+            self.note(member.name, f"has {ref} in {clone.name}")
+            self._record(member, tree, kind, self.build_line)
+            self._record(member, tree / _NESTED_MODULE, "nested module", self.build_line)
+
+    def _imported(self, directory: Path) -> list[Package]:
+        source = "".join(file.read_text() for file in directory.glob("*.go"))
+        return [package for package in (*self._catalog.libraries, *self._private) if f'"{package.path}"' in source]
+
+    def _add_dependency(self, machine: Workstation, directory: Path, packages: Sequence[Package]) -> None:
+        imported = self._imported(directory)
+        package = self._rng.choice([package for package in packages if package not in imported] or packages)
+        versions = package.versions[-1:] if package in imported else package.versions
+        self._import(machine, directory, package, self._rng.choice(versions))
+
+    def _import(self, machine: Workstation, directory: Path, package: Package, version: str) -> None:
+        (directory / f"{self._name('import')}.go").write_text(go_source("app", package.path))
+        self._go(machine, directory, "add", f"go get {package.path}@{version}")
+
+    def _tool(self) -> str:
+        tool = self._rng.choice(self._catalog.tools)
+        return f"{tool.path}@{self._rng.choice(tool.versions)}"
+
+    def _name(self, prefix: str) -> str:
+        self._names += 1
+        return f"{prefix}{self._names}"
+
+    def _directory(self, member: Workstation, prefix: str) -> Path:
+        directory = member.directory / "src" / self._name(prefix)
+        directory.mkdir(parents=True)
+        return directory
+
+    def _module(self, directory: Path) -> Path:
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / "go.mod").write_text(_go_mod(f"{PRIVATE_PATTERN}/{directory.name}"))
+        (directory / "app.go").write_text(go_source("app"))
+        return directory
+
+    def _build(self, member: Workstation, directory: Path, line: str = "") -> None:
+        self.builds[member][directory] = line or self.build_line
+        self._go(member, directory, "build", line or self.build_line)
+
+    def _go(self, machine: Workstation, directory: Path, kind: str, line: str) -> None:
+        self.note(machine.name, f"{directory.name}$ {line}")
+        if machine in self._site.members:
+            self._record(machine, directory, kind, line)
+        machine.shell(line, directory)
+
+    def _record(self, member: Workstation, directory: Path, kind: str, line: str) -> None:
+        self.runs.append(Run(Command(kind, line, self.snapshot(directory)), member, len(self.history)))
+
+    def _shell(self, machine: Workstation, directory: Path, line: str) -> None:
+        self.note(machine.name, f"{directory.name}$ {line.replace(_COMMIT, 'git commit')}")
+        machine.shell(line, directory)
+
+
+def _go_mod(path: str) -> str:
+    return f"module {path}\n\n{GO_LINE}\n"
+
+
+def _url(repository: str) -> str:
+    return f"https://{PRIVATE_PATTERN}/{repository}.git"
