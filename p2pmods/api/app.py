@@ -195,7 +195,8 @@ class App:
                 if not (access.is_provisional or access.is_remote):
                     self._record_request(route.key.module.path if isinstance(route, FileRoute) else route.path)
                 searches = self._searches
-                with searches.handling(route, access.session, request.client, self._module_proxy.is_package_path):
+                proxy = self._module_proxy
+                with searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy):
                     return await self._module_proxy.respond(
                         route,
                         access,

@@ -62,6 +62,7 @@ class ModuleProxyApi:
         self._store = store
         self._fetcher = fetcher
         self._version_lists = version_lists
+        self.find_copy = version_lists.find_copy
         self._unproven_deliveries = unproven_deliveries
         self._write_behind = write_behind
         self._failures = failures

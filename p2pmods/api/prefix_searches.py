@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from p2pmods.projects.sessions import Session
+    from p2pmods.upstream.prefix_search import FindCopy
 
     ModuleRoute = FileRoute | ListRoute | QueryRoute
 
@@ -43,8 +44,9 @@ class PrefixSearches:
         session: Session | None,
         client: str,
         is_package: Callable[[ModuleRoute], Awaitable[bool]],
+        find_copy: FindCopy,
     ) -> AbstractContextManager[None]:
-        """Return the context in which to handle `route`. See `PrefixSearch.probing` for `is_package`."""
+        """Return the context in which to handle `route`. See `PrefixSearch.probing` for the functions."""
         search = None if session is None else session.prefix_search
         if search is None:
             search = self._by_address[client] = self._by_address.get(client) or PrefixSearch()
@@ -59,5 +61,7 @@ class PrefixSearches:
                 pass
             case _:
                 endpoint = LIST if isinstance(route, ListRoute) else LATEST
-                return search.probing(route.path, endpoint, None, partial(is_package, route))
-        return search.probing(path, f"@v/{escape_version(version)}.info", version, partial(is_package, route))
+                return search.probing(route.path, endpoint, None, partial(is_package, route), find_copy)
+        return search.probing(
+            path, f"@v/{escape_version(version)}.info", version, partial(is_package, route), find_copy
+        )

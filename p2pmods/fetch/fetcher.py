@@ -92,6 +92,7 @@ def team_sources(search: Search) -> SourceTable:
     yield _source(search.origin, is_fail_fast=True)
     yield _source(search.team_copies)
     yield _source(search.bucket_as_last_resort)
+    yield _source(search.end_if_redundant)
     if search.retry_unresponsive_upstream():  # there is no copy, and the connection may only be slow
         yield _source(search.origin)
 
@@ -109,6 +110,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.providers, is_fail_fast=True)
     yield _source(search.neighbors)
     yield _source(search.bucket_as_last_resort)
+    yield _source(search.end_if_redundant)
     if search.retry_unresponsive_upstream():  # no peer has the file, and the connection may only be slow
         yield _source(search.home)
         yield _source(search.upstream, head_start=search.limits.upstream_head_start)
@@ -291,7 +293,7 @@ class Fetcher:
         if pending is not None:
             return pending  # it arrived during this request's store lookup
         tried: list[SourceError] = []
-        search = Search(self._sources, key, h1)
+        search = Search(self._sources, key, h1, partial(self._can_synthesize, key, h1))
         for attempt in local_sources(search):  # They never run in parallel, so this needs no race.
             try:
                 with suppress(NoResult):
@@ -309,11 +311,13 @@ class Fetcher:
                 if search.bucket_error is not None:
                     tried.append(search.bucket_error)
                 tried.append(error)  # must be last, because the last error decides the verdict
-        if key.kind is FileKind.INFO:
-            await self._write_behind.wait_empty()
-            if self.local_files.has_mod_or_zip(key.module, h1):
-                return synthesized_info(key)
+        if key.kind is FileKind.INFO and await self._can_synthesize(key, h1):
+            return synthesized_info(key)
         raise self._record_failure(key, tried, self._team_advice(key, h1))
+
+    async def _can_synthesize(self, key: FileKey, h1: str | None) -> bool:
+        await self._write_behind.wait_empty()
+        return self.local_files.has_mod_or_zip(key.module, h1)
 
     async def _fetch_remote(self, key: FileKey, search: Search) -> FetchResult:
         """Fetch the file from another machine, and remember the source of a prefetch. Raises SourceError."""

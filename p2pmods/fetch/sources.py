@@ -34,6 +34,7 @@ from p2pmods.ingest.fetch_result import FetchResult, NotInModuleCache, synthesiz
 from p2pmods.ingest.spool import Spool
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.errors import PolicyRefusal, Unresponsive
+from p2pmods.upstream.prefix_search import is_redundant_probe
 from p2pmods.upstream.proxy.client_env import client_env_for
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.util.moving_average import MovingAverage
@@ -116,11 +117,20 @@ class Search:
     """One search for one file, with a method for each source.
 
     Each of these methods returns the checked file, returns None if its source has nothing to offer, or raises
-    SourceError. `h1` is the hash in the client's go.sum, if that is known.
+    SourceError. `h1` is the hash in the client's go.sum, if that is known. `can_synthesize` reports whether this
+    machine has enough of the version to make its `.info` file.
     """
 
-    def __init__(self, sources: Sources, key: FileKey, h1: str | None) -> None:
+    def __init__(
+        self,
+        sources: Sources,
+        key: FileKey,
+        h1: str | None,
+        can_synthesize: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
         self.limits = sources.limits
+        self._can_synthesize = can_synthesize
+        self._is_redundant = False
         self._sources = sources
         self._key = key
         self._h1 = h1
@@ -340,12 +350,22 @@ class Search:
             return await peers.metadata_from_any_peer(self._key)
         return None
 
+    async def end_if_redundant(self) -> None:
+        """Rule out another attempt at an unresponsive upstream for an `.info` file that `go` can do without.
+
+        That is a prefix probe that another module's copy makes redundant, or a file that can be synthesized.
+        """
+        if self._key.kind is FileKind.INFO and isinstance(self._upstream_error, Unresponsive):
+            can_synthesize = self._can_synthesize is not None and await self._can_synthesize()
+            self._is_redundant = can_synthesize or await is_redundant_probe(self._key.module.path)
+
     def retry_unresponsive_upstream(self) -> bool:
         """Allow another attempt at the upstream if it was only unresponsive and a client is waiting.
 
         Returns whether another attempt is allowed.
         """
-        if should_retry := isinstance(self._upstream_error, Unresponsive) and has_waiting_client():
+        is_needed = has_waiting_client() and not self._is_redundant
+        if should_retry := isinstance(self._upstream_error, Unresponsive) and is_needed:
             self._upstream_error = None
         return should_retry
 

@@ -30,7 +30,16 @@ import trio
 
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight, gather
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError, StoreError, Unavailable
+from p2pmods.errors import (
+    InvalidPath,
+    InvalidVersion,
+    MalformedData,
+    Refused,
+    SourceError,
+    StoreError,
+    Unavailable,
+    ZipRefused,
+)
 from p2pmods.fetch.cache_contents import listed_kind
 from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.withdrawals import refused_failure
@@ -48,7 +57,7 @@ from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import Unresponsive
-from p2pmods.upstream.prefix_search import MAX_DEPTH
+from p2pmods.upstream.prefix_search import MAX_DEPTH, is_redundant_probe
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -65,7 +74,7 @@ if TYPE_CHECKING:
 MAX_INLINE_PARSE_SIZE: Final = 4 << 10
 # Seconds that an unresponsive upstream gets for each step of a request before the node lists cached versions instead.
 # Connecting over a satellite link takes three.
-UNRESPONSIVE_TIMEOUT: Final = 4.0
+UNRESPONSIVE_TIMEOUT: Final = 3.2
 MAX_REMEMBERED_LISTS: Final = 4096  # modules
 _LIST: Final = "list"
 _LATEST: Final = "@latest"
@@ -195,6 +204,25 @@ class VersionLists:
         found = await gather({parent: partial(self._is_in_remote_module, parent, query, path) for parent in parents})
         return any(found.values())
 
+    async def find_copy(self, import_path: str, query: str | None) -> str | None:
+        """Return the path of the available module that provides `import_path` at `query`, or None."""
+        with suppress(OSError, StoreError, ZipRefused):
+            if await self._is_available(import_path, query):
+                return import_path
+            if await self.is_package(import_path, query, cached_only=False):
+                for parent in module_path_prefixes(import_path):
+                    if await self._is_available(parent, query):
+                        return parent
+        return None
+
+    async def _is_available(self, path: str, query: str | None) -> bool:
+        """Return whether this machine or another has the version of `path` that `query` names, or any version."""
+        if self._choose(path, query, (await self._find_known(path, ())).available) is not None:
+            return True
+        wanted = None if query is None else self._wanted(path, _query_key(query))
+        known = await self._find_known(path, await self._remote_versions(path, wanted))
+        return self._choose(path, query, known.available) is not None
+
     async def _is_in_remote_module(self, parent: str, query: str | None, path: str) -> bool:
         """Check the zip of `parent` that `go` downloads in the same search, so the node transfers nothing extra."""
         wanted = None if query is None else self._wanted(parent, _query_key(query))
@@ -271,7 +299,7 @@ class VersionLists:
             try:
                 return await self._fall_back(path, query_key, [error])
             except FetchFailed:
-                if not isinstance(error, Unresponsive) or timeout == math.inf:
+                if not isinstance(error, Unresponsive) or timeout == math.inf or await is_redundant_probe(path):
                     raise
             # There is no cached answer, and the connection may be even slower, so retry without a timeout.
             return await self._request_upstream(path, query_key, request, math.inf)

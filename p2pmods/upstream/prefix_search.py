@@ -9,6 +9,9 @@ So after a proxy answers "not found" to a probe, the node checks whether that pr
 import path, and stops there if it does. One case is ambiguous: when the import paths are not on the command line, as
 with `go mod tidy`, a request for a/b may be both a probe for a/b/c and an import of a/b. If the client has no other
 GOPROXY entry to fall back on, the remaining upstreams then get AMBIGUOUS_TIMEOUT to answer.
+
+`go` also waits for all of its probes, even after one has found the module. So a probe does not wait for an
+unresponsive upstream if there is a copy of the module that the search will find; see `is_redundant_probe`.
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ if TYPE_CHECKING:
     from p2pmods.gomod.goproxy import ProxyStep
 
     ProxyRequest = Callable[[ProxyStep, str], Awaitable[object]]  # Requests a module path from a proxy.
+    # Returns the path of the module that provides an import path at a query, if there is a copy of that module.
+    FindCopy = Callable[[str, str | None], Awaitable[str | None]]
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -105,14 +110,19 @@ class PrefixSearch:
 
     @contextmanager
     def probing(
-        self, path: str, endpoint: str, version: str | None, is_package: Callable[[], Awaitable[bool]]
+        self,
+        path: str,
+        endpoint: str,
+        version: str | None,
+        is_package: Callable[[], Awaitable[bool]],
+        find_copy: FindCopy | None = None,
     ) -> Iterator[None]:
         """Mark the block as the handler of a request for `endpoint` (LIST, LATEST or `@v/VERSION.info`) of `path`.
 
         `is_package` reports whether `path` is a directory inside a cached module.
         """
         self.requested[path, endpoint] = trio.current_time()
-        token = _current.set(PrefixProbe(self, path, endpoint, version, is_package))
+        token = _current.set(PrefixProbe(self, path, endpoint, version, is_package, find_copy))
         try:
             yield
         finally:
@@ -128,6 +138,12 @@ def current_probe(url: str) -> PrefixProbe | None:
     return probe if probe is not None and url == f"{escape_path(probe.path)}/{probe.endpoint}" else None
 
 
+async def is_redundant_probe(path: str) -> bool:
+    """Return whether the request for module `path` is a probe in a search that a copy of another one answers."""
+    probe = _current.get()
+    return probe is not None and probe.path == path and await probe.is_redundant()
+
+
 class PrefixProbe:
     """One request that may be part of a prefix search."""
 
@@ -138,12 +154,15 @@ class PrefixProbe:
         endpoint: str,
         version: str | None,
         is_package: Callable[[], Awaitable[bool]],
+        find_copy: FindCopy | None = None,
     ) -> None:
         self._search = search
         self.path = path
         self.endpoint = endpoint
         self._version = version
         self._is_package = is_package
+        self._find_copy = find_copy
+        self._all_arrived = trio.current_time() + MAX_ARRIVAL_DELAY
         # Requests before this time belong to another command.
         self._since = -math.inf if search.is_identified else trio.current_time() - BURST_WINDOW
 
@@ -159,7 +178,6 @@ class PrefixProbe:
         `request` is used to look up other prefixes that the client has not already requested from that proxy.
         """
         error: Exception | None = None
-        all_arrived = trio.current_time() + MAX_ARRIVAL_DELAY
 
         async def stop_if_unneeded(step: ProxyStep, not_found: UpstreamFailed, waited: float) -> None:
             nonlocal error
@@ -182,7 +200,7 @@ class PrefixProbe:
                 if isinstance(failure, NotFound) and step is not steps[-1]:
                     await stop_if_unneeded(step, failure, 0)
                     if steps[steps.index(step) + 1].kind == "direct":  # Starting Git can prompt for a login.
-                        await trio.sleep_until(all_arrived)
+                        await trio.sleep_until(self._all_arrived)
                         await stop_if_unneeded(step, failure, 0)
                     nursery.start_soon(recheck, step, failure)
                 raise
@@ -196,6 +214,16 @@ class PrefixProbe:
                 nursery.cancel_scope.cancel()
         assert error is not None
         raise error
+
+    async def is_redundant(self) -> bool:
+        """See `is_redundant_probe`."""
+        if self._find_copy is None or self._search.is_dependency(self.path, self._version):
+            return False
+        await trio.sleep_until(self._all_arrived)
+        for import_path in self._import_paths() or {self.path}:
+            if await self._find_copy(import_path, self._version) in (None, self.path):
+                return False
+        return True
 
     async def _time_left(self, step: ProxyStep, request: ProxyRequest) -> float:
         """Return how many seconds the upstreams after `step` get: zero, AMBIGUOUS_TIMEOUT or infinity."""

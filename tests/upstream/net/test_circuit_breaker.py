@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,6 +19,7 @@ from p2pmods.upstream.net.circuit_breaker import (
     TRIAL_TIMEOUT,
     HostReachability,
 )
+from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.upstream.sumdb import SumdbAccess
 
 if TYPE_CHECKING:
@@ -220,3 +222,28 @@ async def test_sumdb_request_does_not_wait_for_the_trial_request(
             await route.fetch("sum.example.org", "lookup/x", None)
         assert trio.current_time() == started
         nursery.cancel_scope.cancel()
+
+
+def test_only_the_first_command_of_an_outage_waits_and_only_once_in_full() -> None:
+    trio.run(run_commands_during_an_outage, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def run_commands_during_an_outage() -> None:
+    state = HostReachability()
+
+    async def waited(host: str, timeout: float = 3) -> float:
+        started = trio.current_time()
+        watchdog = ConnectWatchdog(state, host, unresponsive_timeout=1.5, connect_timeout=10)
+        with fail_fast(timeout):
+            if not state.begin_attempt(host, now=started):
+                with pytest.raises(ConnectTimeout):
+                    await watchdog.watch(trio.sleep_forever)
+        return trio.current_time() - started
+
+    assert await waited(HOST) >= 3
+    assert await waited(OTHER) < 1.5
+    for pause in (0, TRIAL_TIMEOUT, PROBE_DURATION, 3600):
+        await trio.sleep(pause)
+        assert await waited(HOST) + await waited(OTHER) < 1
+    await trio.sleep(TRIAL_TIMEOUT)
+    assert await waited(HOST, math.inf) >= 10, "a caller without another source is as patient as before"

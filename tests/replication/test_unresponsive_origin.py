@@ -1,0 +1,72 @@
+"""A command waits for an unresponsive Git host only if there is no copy of what it needs."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pmods.concurrency.request_context import is_fail_fast
+from p2pmods.upstream.errors import Unreachable, Unresponsive
+from p2pmods.upstream.goproxy_list import Upstream
+from tests.api.test_go_sessions import go, project
+from tests.api.test_prefix_search import CHILD, PARENT, importing, publish
+from tests.mesh.test_manifests import LIB, fetch_statuses
+from tests.projects.samples import add_project
+from tests.replication.test_team import start, wait_private_copy
+
+
+@pytest.fixture
+def silence(monkeypatch):
+    """A function that makes the origin drop packets. It returns the paths for which the node then waits in full."""
+    awaited = []
+
+    async def search(_self, path, *_):
+        if is_fail_fast():
+            raise Unresponsive("version control", "does not respond")
+        awaited.append(path)
+        raise Unreachable("version control", "connection timed out")
+
+    def start_outage():
+        monkeypatch.setattr(Upstream, "_search", search)
+        return awaited
+
+    return start_outage
+
+
+async def test_private_copy_is_served_without_waiting_for_the_origin(world, cluster, silence):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, LIB)
+    bob = await start(cluster, "bob", ann)
+    await wait_private_copy(bob)
+    await cluster.stop(ann)
+    awaited = silence()
+    assert await fetch_statuses(bob) == {200}
+    assert awaited == []
+    assert (await bob.get(f"/{LIB.path}/@v/v1.9.9.zip")).status_code != 200
+    assert awaited == [LIB.path]
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("no_prefetch")
+@pytest.mark.parametrize("target", ["", "@v1.0.0", "/inner", "/inner@v1.0.0", "/...@v1", None])
+async def test_prefix_probes_do_not_wait_if_the_module_has_a_copy(world, silence, target):
+    publish(world.upstream, PARENT)
+    async with world.node(sumdb="off") as node:
+        assert {(await node.file(PARENT, kind)).status_code for kind in ("mod", "zip")} == {200}
+        awaited = silence()
+        directory = importing(world, f"{PARENT.path}/inner")
+        await go(node, directory, "mod tidy" if target is None else f"get {PARENT.path}{target}")
+    assert awaited == []
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("no_prefetch")
+@pytest.mark.parametrize("query", ["", "@v1.0.0"])
+@pytest.mark.parametrize(("cached", "wanted"), [(PARENT, CHILD), (CHILD, PARENT)])
+async def test_copy_of_a_related_module_does_not_shorten_the_wait(world, silence, cached, wanted, query):
+    publish(world.upstream, cached)
+    async with world.node(sumdb="off") as node:
+        assert {(await node.file(cached, kind)).status_code for kind in ("mod", "zip")} == {200}
+        awaited = silence()
+        await go(node, project(world, []), f"get {wanted.path}{query}", check=False)
+    assert wanted.path in awaited
