@@ -40,6 +40,7 @@ LAYERS = (
     ),
     ("mesh.directory",),
     ("mesh.transfer",),
+    ("mesh.search",),
     ("mesh.membership", "mesh.upload_policy"),
     ("mesh.discovery",),
     ("mesh",),  # the limits, messages and policies that the folders above share

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 TEAMMATES_SOURCE: Final = "teammates"
 _USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"
 SHORT_ID_LENGTH: Final = 8  # Characters of a node ID shown in an error message.
-_MAX_CACHED_REPLIES: Final = 1000  # Versions for which teammates' replies are kept in memory.
+_MAX_CACHED_REPLIES: Final = 1000  # Files for which teammates' replies are kept in memory.
 
 log = structlog.get_logger()
 
@@ -83,7 +83,7 @@ class ManifestVerifier:
         self._signers = signers
         self._alarms = alarms
         self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_MAX_CACHED_REPLIES)
-        self._replies: BoundedDict[ModuleVersion, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
+        self._replies: BoundedDict[FileKey, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
         self._singleflight: Singleflight[tuple[SignedManifest, ...]] = Singleflight(nursery, ())
         self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
 
@@ -105,7 +105,7 @@ class ManifestVerifier:
         if not trusted:
             replies = [
                 *([] if stored is None else [stored]),
-                *await self._query_teammates(mesh, key.module, is_requested, with_copies=with_copies),
+                *await self._query_teammates(mesh, key, is_requested, with_copies=with_copies),
             ]
             consistent = [reply for reply in replies if await self._is_consistent(reply, first, skip_kind=key.kind)]
             trusted = self._trusted_hashes(key.kind, consistent)
@@ -126,7 +126,7 @@ class ManifestVerifier:
         The manifest then applies to the version's other files too.
         """
         first = self._first_trusted(key.module)
-        known = [*([] if first is None else [first]), *self._replies.get(key.module, ())]
+        known = [*([] if first is None else [first]), *self._replies.get(key, ())]
         matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._is_trusted(signed)]
         if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
             await self._store_best(key.module, matching)
@@ -139,7 +139,7 @@ class ManifestVerifier:
         kept = self._copies.read(key.module)
         if kept is not None and kept.manifest.h1(key.kind) == h1:
             return
-        replies = await self._query_teammates(mesh, key.module, report_conflicts=False, with_copies=True)
+        replies = await self._query_teammates(mesh, key, report_conflicts=False, with_copies=True)
         trusted = list(filter(self._is_trusted, replies))
         if any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(trusted, 2)):
             await trio.to_thread.run_sync(self._copies.remove, key.module)
@@ -185,7 +185,7 @@ class ManifestVerifier:
     async def info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes]:
         """Return a teammate's node ID and its unverified `.info` for `module`, or empty values if none has one."""
         if module not in self._infos:
-            await self._query_teammates(mesh, module)
+            await self._query_teammates(mesh, FileKey(module, FileKind.MOD))
         return self._infos.get(module, ("", b""))
 
     async def has_conflict(self, mesh: Mesh | None, manifest: Manifest) -> bool:
@@ -193,7 +193,7 @@ class ManifestVerifier:
         stored = self._files.read(manifest.module)
         known = [
             *([] if stored is None else [stored]),
-            *([] if mesh is None else await self._query_teammates(mesh, manifest.module)),
+            *([] if mesh is None else await self._query_teammates(mesh, FileKey(manifest.module, FileKind.ZIP))),
         ]
         return any(
             signed.manifest.contradicts(manifest) and self._signers.trusted(signed.signatures) for signed in known
@@ -312,14 +312,16 @@ class ManifestVerifier:
             )
 
     async def _query_teammates(
-        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool = True, *, with_copies: bool = False
+        self, mesh: Mesh, key: FileKey, report_conflicts: bool = True, *, with_copies: bool = False
     ) -> tuple[SignedManifest, ...]:
-        arguments = module, report_conflicts, with_copies
+        """Return teammates' manifests of a version. The search goes on until enough of them list the file `key`."""
+        arguments = key, report_conflicts, with_copies
         return await self._singleflight.get(arguments, partial(self._collect_replies, mesh, *arguments))
 
     async def _collect_replies(
-        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool, with_copies: bool
+        self, mesh: Mesh, key: FileKey, report_conflicts: bool, with_copies: bool
     ) -> tuple[SignedManifest, ...]:
+        module = key.module
         kept = self._copies.read(module) if with_copies else None
         manifests: dict[Manifest, SignedManifest] = {} if kept is None else {kept.manifest: kept}
 
@@ -337,10 +339,10 @@ class ManifestVerifier:
             manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)
             if module not in self._infos or self._is_trusted(signed):
                 self._infos[module] = node, reply.info
-            return bool(self._trusted_hashes(FileKind.MOD, manifests.values()))
+            return bool(self._trusted_hashes(key.kind, manifests.values()))
 
         await mesh.manifests.ask(module, on_reply, with_copies=with_copies)
-        replies = self._replies[module] = tuple(manifests.values())
+        replies = self._replies[key] = tuple(manifests.values())
         if report_conflicts:
             await self._broadcast_conflict(mesh, module, replies)
         return replies

@@ -6,6 +6,7 @@ Open `mesh.py` first. A `Mesh` is this node's presence in one swarm, and it buil
 - `discovery/` finds addresses to dial.
 - `membership/` tracks which nodes are alive, which are banned, and which are directors (nodes that keep the
   directory).
+- `search/` chooses the peers to ask for what the directory does not index.
 - `transfer/` uploads, downloads and relays files.
 - `directory/` finds out which peer has a file or is downloading it.
 

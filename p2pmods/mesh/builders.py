@@ -34,6 +34,8 @@ from p2pmods.mesh.membership.machine_names import Identification
 from p2pmods.mesh.membership.node_records import NodeRecords
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
+from p2pmods.mesh.search.holders import Holders
+from p2pmods.mesh.search.survey import Surveys
 from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
 from p2pmods.mesh.transfer.piece_client import PieceClient
@@ -172,6 +174,8 @@ class MembershipParts:
     address_check: AddressCheck
     introductions: Introductions
     identification: Identification
+    holders: Holders
+    surveys: Surveys
 
     def directors(self) -> frozenset[str]:
         """Return the directors that this node currently knows."""
@@ -212,9 +216,11 @@ def build_membership(
     )
     # These two are built on top of `links`, so they cannot be passed to its constructor.
     links.may_dial, links.introduce = address_check.may_dial, introductions.ask
+    role_driver = RoleDriver(roles, links, on_role_change)
+    holders = Holders(links, inputs.policy, bans, view=lambda: rendezvous.view, pollers=role_driver.pollers)
     return MembershipParts(
         swim=swim,
-        roles=RoleDriver(roles, links, on_role_change),
+        roles=role_driver,
         rendezvous=rendezvous,
         provider_records=provider_records,
         records=records,
@@ -224,6 +230,8 @@ def build_membership(
         identification=Identification(
             links, inputs.context.names, may_see_name, lambda: () if roles.view.is_crowded else connected()
         ),
+        holders=holders,
+        surveys=Surveys(links, holders, inputs.policy),
     )
 
 
@@ -266,7 +274,7 @@ def build_transfer(inputs: MeshInputs, links: Links, membership: MembershipParts
         receive_rate=receive_rate,
         receiver=ZipReceiver(links, piece_client, relay, receive_rate),
         by_hash=HashClient(
-            links, membership.directors, piece_client.by_peer, policy, bans, receive_rate, limits.download
+            membership.holders, membership.surveys, piece_client.by_peer, bans, receive_rate, limits.download
         ),
     )
 
@@ -362,8 +370,10 @@ def build_directory(
         zip_claims=zip_claims,
         store_advertiser=store_advertiser,
         replication=replication,
-        version_lists=NeighborVersions(links, membership.directors, context.peer_files.versions, policy),
-        manifests=TeamManifests(links, membership.directors, policy, context.peer_files, membership.bans),
+        version_lists=NeighborVersions(
+            links, membership.directors, membership.surveys, context.peer_files.versions, policy
+        ),
+        manifests=TeamManifests(links, membership.holders, membership.surveys, policy, context.peer_files),
     )
 
 

@@ -116,6 +116,8 @@ class Mesh:
         self.links.is_probed = lambda node: self.members.machine.member_state(node) is MemberState.ALIVE
         self.records: NodeRecords = membership.records
         self.bans, self._rendezvous = membership.bans, membership.rendezvous
+        self.holders = membership.holders
+        self._surveys = membership.surveys
         self._address_check, self._identification = membership.address_check, membership.identification
 
         transfer = build_transfer(inputs, self.links, membership)
@@ -151,7 +153,7 @@ class Mesh:
         """Run until canceled. The task counts as started once requests can be sent, even if no peer is known yet."""
         watch = MachineWatch(on_wake=self._on_resume, on_change=self._on_interfaces_changed)
         async with open_tasks() as self._services, trio.open_nursery() as core:
-            for part in (self.directory, self.links, self.members, self.piece_lists, self.relay):
+            for part in (self.directory, self.links, self.members, self.piece_lists, self.relay, self._surveys):
                 await core.start(part.run)  # A failure of any of these ends the mesh, and its owner builds a new one.
             self._services.start_soon(supervised, "cache advertisement", self.store_advertiser.run)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):

@@ -20,7 +20,6 @@ from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import is_successor
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.replication.catalogs import MEMBER_QUOTA, ProjectSet
 from p2pmods.protocol.replication.messages import (
     MAX_MEMBERS,
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
+    from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.projects.limits import ProjectLimits
@@ -73,10 +73,10 @@ class Exchange:
             mesh.links.on(CatalogsChanged, partial(self._on_notice, mesh))
             for request in (ListCatalogs, GetCatalog, GetFingerprints, GetNeeds):
                 mesh.links.on(request, partial(self._on_request, mesh))
-            mesh.manifests.keepers = partial(self._keepers, mesh.swarm.name)
+            mesh.holders.announced = partial(self._holders, mesh.swarm.name)
 
-    def _keepers(self, name: str) -> Iterable[str]:
-        return () if (team := self.teams.get(name)) is None else team.catalogs.members
+    def _holders(self, name: str, module: ModuleVersion) -> Iterable[str]:
+        return () if (team := self.teams.get(name)) is None else team.catalogs.holders(module)
 
     async def run(self) -> None:
         """Exchange and save the catalogs until canceled."""
@@ -137,7 +137,7 @@ class Exchange:
         online = mesh.lookups.online
         team.neighbors = {node: known for node, known in team.neighbors.items() if node in online}
         # A node that sends notices gets them too, even if it is not among this node's own neighbors.
-        chosen = {*neighbors(mesh.links, mesh.lookups.other_directors), *team.neighbors}
+        chosen = {*mesh.holders.gossip_peers(), *team.neighbors}
 
         async def notify(node: str, neighbor: Neighbor) -> None:
             epoch = neighbor.epoch
@@ -279,7 +279,7 @@ def _is_same_team(old: Mesh, new: Mesh) -> bool:
 
 def _encode_set(found: ProjectSet, request: Any) -> bytes:
     """Return the body of the response to GetFingerprints or GetNeeds. Raises MalformedData."""
-    needs = sorted(found.needs)
+    needs = found.ordered
     if isinstance(request, GetFingerprints):
         return b"".join(need.fingerprint for need in needs)
     return b"".join(

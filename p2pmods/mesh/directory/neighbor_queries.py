@@ -1,17 +1,20 @@
-"""Asks neighbors directly for what the directory does not index: version lists and manifests of private modules.
+"""Asks peers directly for what the directory does not index: version lists and manifests of private modules.
 
-The neighbors are the few peers that `membership/fallback_peers.py` selects.
+`p2pmods.mesh.search` decides which peers are asked.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.race import DEFAULT_HEAD_START
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, PeerRefused
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, PeerError
 from p2pmods.gomod.paths import check_path
 from p2pmods.gomod.version_list import sort_versions
 from p2pmods.mesh.membership.fallback_peers import neighbors
@@ -25,6 +28,7 @@ from p2pmods.protocol.transfer.messages import (
     ManifestReply,
     Versions,
 )
+from p2pmods.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -32,16 +36,18 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.membership.bans import PeerBans
+    from p2pmods.mesh.search.holders import Holders
+    from p2pmods.mesh.search.survey import Surveys
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FilesForPeers
 
 
 QUERY_TIMEOUT: Final = 2.0  # seconds that neighbors have to respond
+TEAM_QUERY_TIMEOUT: Final = 4.0  # seconds for a whole team; enough to give up on the members that are offline
 
 
 class NeighborVersions:
-    """Exchanges version lists with neighbors, for use when the upstream does not respond.
+    """Exchanges version lists with neighbors or a whole team, for use when the upstream does not respond.
 
     `shareable_versions(path)` returns the versions of a module that this node can upload.
     """
@@ -50,21 +56,37 @@ class NeighborVersions:
         self,
         links: Links,
         directors: Callable[[], Iterable[str]],
+        surveys: Surveys,
         shareable_versions: Callable[[str], list[str]],
         policy: SharingPolicy,
     ) -> None:
         self._links = links
         self._directors = directors
+        self._surveys = surveys
         self._shareable_versions = shareable_versions
         self._policy = policy
         links.on(GetVersions, self._handle_request)
 
     async def ask(self, path: str) -> list[str]:
-        """Return the versions of a module that neighbors claim to have, as unvalidated strings.
+        """Return the versions of a module that peers claim to have, as unvalidated strings.
 
-        The lists are interleaved, starting with each neighbor's highest version, so that a peer that invents many
+        The lists are interleaved, starting with each peer's highest version, so that a peer that invents many
         versions cannot crowd out those of another.
         """
+        found = await (self._ask_neighbors(path) if self._policy.is_public else self._ask_team(path))
+        interleaved = chain.from_iterable(zip_longest(*map(reversed, found)))
+        return [version for version in dict.fromkeys(interleaved) if version is not None]
+
+    async def _ask_team(self, path: str) -> list[tuple[str, ...]]:
+        """Ask every member, because any of them may be the only one that has the newest version."""
+        found = []
+        with lag_tolerant_timeout(TEAM_QUERY_TIMEOUT), self._surveys.ask(GetVersions(path)) as answers:
+            async for answer in answers:
+                if isinstance(answer.response, Versions):
+                    found.append(answer.response.versions)  # noqa: PERF401 - a timeout keeps the earlier answers
+        return found
+
+    async def _ask_neighbors(self, path: str) -> list[tuple[str, ...]]:
         nodes = neighbors(self._links, self._directors())
         found: list[tuple[str, ...]] = []
 
@@ -79,8 +101,7 @@ class NeighborVersions:
         async with open_tasks() as nursery:
             for node in nodes:
                 nursery.start_soon(ask_one, node)
-        interleaved = chain.from_iterable(zip_longest(*map(reversed, found)))
-        return [version for version in dict.fromkeys(interleaved) if version is not None]
+        return found
 
     async def _handle_request(self, call: PeerRequest) -> None:
         path = call.message.path
@@ -101,26 +122,16 @@ EXTRA_MANIFESTS_TIMEOUT: Final = 0.25  # seconds for the remaining responses onc
 
 
 class TeamManifests:
-    """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own.
-
-    `keepers` returns the teammates that take part in replication. Older nodes do not know the request for the
-    manifest of a copy, so only these get it.
-    """
+    """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own."""
 
     def __init__(
-        self,
-        links: Links,
-        directors: Callable[[], Iterable[str]],
-        policy: SharingPolicy,
-        peer_files: FilesForPeers,
-        bans: PeerBans,
+        self, links: Links, holders: Holders, surveys: Surveys, policy: SharingPolicy, peer_files: FilesForPeers
     ) -> None:
         self._links = links
-        self._directors = directors
+        self._holders = holders
+        self._surveys = surveys
         self._policy = policy
         self._peer_files = peer_files
-        self._bans = bans
-        self.keepers: Callable[[], Iterable[str]] = tuple
         links.on(GetManifest, self._handle_request)
         links.on(GetCopiedManifest, self._handle_request)
         links.on(ManifestConflict, self._handle_conflict)
@@ -128,41 +139,49 @@ class TeamManifests:
     async def ask(
         self, module: ModuleVersion, on_reply: Callable[[str, ManifestReply], bool], *, with_copies: bool = False
     ) -> None:
-        """Request a manifest from all neighbors, and pass each sender's ID and unverified response to `on_reply`.
+        """Request a manifest, and pass each sender's ID and unverified response to `on_reply`.
 
-        `on_reply` returns whether enough manifests have arrived, in which case the remaining neighbors get less time.
+        `on_reply` returns whether enough manifests have arrived, in which case the remaining teammates get less time
+        and no survey starts. Neighbors are asked along with the likely holders, so that a conflict is noticed.
         """
-        keepers = set(self.keepers() if with_copies else ())
-
-        async def ask_one(node: str) -> None:
-            request = (GetCopiedManifest if node in keepers else GetManifest)(module.path, module.version)
-            try:
-                response = await self._links.request(node, request, deadline=deadline)
-                await response.discard()
-                if isinstance(response.message, ManifestReply):
-                    remaining = EXTRA_MANIFESTS_TIMEOUT if on_reply(node, response.message) else QUERY_TIMEOUT
-                    scope.deadline = min(scope.deadline, trio.current_time() + remaining)
-            except PeerRefused:
-                pass
-            except PeerError:
-                self._bans.unreachable.ban(node, now=trio.current_time())
-
+        request = (GetCopiedManifest if with_copies else GetManifest)(module.path, module.version)
         deadline = trio.current_time() + MANIFEST_TIMEOUT
-        async with open_tasks() as nursery:
-            scope = nursery.cancel_scope
-            for node in self._candidates():
-                nursery.start_soon(ask_one, node)
+        has_enough = False
 
-    def _candidates(self) -> list[str]:
-        unreachable = self._bans.unreachable_nodes()
-        known = neighbors(self._links, self._directors())
-        return [node for node in known if node not in unreachable]
+        def receive(node: str, response: object) -> None:
+            nonlocal has_enough
+            if isinstance(response, ManifestReply):
+                self._holders.remember(module, node)
+                if on_reply(node, response) and not has_enough:
+                    has_enough = True
+                    tasks.cancel_scope.deadline = trio.current_time() + EXTRA_MANIFESTS_TIMEOUT
+
+        async def ask_one(node: str, done: trio.Event) -> None:
+            with suppress(PeerError):
+                response = await self._holders.request(node, request, deadline=deadline)
+                await response.discard()
+                receive(node, response.message)
+            done.set()
+
+        async with open_tasks() as tasks:
+            asked = {node: trio.Event() for node in chain.from_iterable(self._holders.stages(module))}
+            for node, done in asked.items():
+                tasks.start_soon(ask_one, node, done)
+            with lag_tolerant_timeout(DEFAULT_HEAD_START):
+                for done in asked.values():
+                    await done.wait()
+            if not has_enough:
+                with self._surveys.ask(request) as answers:
+                    async for node, via, response in answers:
+                        # The sender of a malformed manifest is banned, and a director could name anyone.
+                        if node == via or _is_well_formed(response, module):
+                            receive(node, response)
 
     async def report_conflict(self, module: ModuleVersion, first: bytes, second: bytes) -> None:
-        """Send two conflicting signed manifests to all neighbors."""
+        """Send two conflicting signed manifests to the teammates that pass them on to the whole team."""
         notice = ManifestConflict(module.path, module.version, first, second)
         async with open_tasks() as nursery:
-            for node in neighbors(self._links, self._directors()):
+            for node in self._holders.gossip_peers():
                 nursery.start_soon(self._links.notify, node, notice)
 
     async def _handle_request(self, call: PeerRequest) -> None:
@@ -194,3 +213,11 @@ class TeamManifests:
         is_credible = self._policy.is_team_module(module.path) and self._policy.may_sign(call.peer)
         if is_credible and await self._peer_files.handle_conflict(call.peer, *conflict):
             await self.report_conflict(*conflict)
+
+
+def _is_well_formed(response: object, module: ModuleVersion) -> bool:
+    with suppress(MalformedData):
+        if isinstance(response, ManifestReply):
+            open_manifest(response.manifest, module)
+            return True
+    return False

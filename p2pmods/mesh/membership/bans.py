@@ -39,8 +39,8 @@ class PeerBans:
         self.needs_relay = BanList(duration=SHORT_BAN_DURATION)
         # Nodes to which no director had a link. No introduction to them is requested.
         self.unknown = BanList(duration=UNKNOWN_NODE_BAN_DURATION)
-        self._lifted_on_reconnect = (self.homes, self.providers, self.fetchers)
-        self._all = (*self._lifted_on_reconnect, self.unreachable, self.unresponsive, self.needs_relay, self.unknown)
+        self._lifted_on_reconnect = (self.homes, self.providers, self.fetchers, self.unreachable)
+        self._all = (*self._lifted_on_reconnect, self.unresponsive, self.needs_relay, self.unknown)
 
     def ban(self, node: str) -> None:
         """Ban a node that sent bad data, both as a provider and as a home."""
@@ -48,7 +48,7 @@ class PeerBans:
             ban_list.ban(node, now=trio.current_time(), sent_bad_data=True)
 
     def unban(self, node: str) -> None:
-        """Lift a reconnected node's bans as a home, provider and fetcher, because it may only have been unreachable.
+        """Lift a reconnected node's bans in all roles, because it may only have been unreachable.
 
         A ban for bad data stays; see `BanList.unban`.
         """

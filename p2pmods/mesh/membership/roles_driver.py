@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -10,9 +10,10 @@ from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.roles.machine import ASK_TIMEOUT
+from p2pmods.protocol.roles.machine import ASK_TIMEOUT, CROWD_POLL_INTERVAL
 from p2pmods.protocol.roles.messages import DialBack, DialBackReply, LegacyListDirectors, ListDirectors
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.protocol.directory.actions import Ask
     from p2pmods.protocol.roles.machine import Roles
+
+POLL_TTL: Final = 2 * CROWD_POLL_INTERVAL  # seconds for which a poll shows that its sender relies on this node
 
 
 class RoleDriver:
@@ -34,6 +37,7 @@ class RoleDriver:
         self._links = links
         self._on_change = on_change
         self._changed = trio.Event()
+        self._polled_at: BoundedDict[str, float] = BoundedDict(links.limits.max_links)
         links.on(DialBack, self._handle_dial_back)
         for message_class in (ListDirectors, LegacyListDirectors):
             links.on(message_class, self._handle_list_directors)
@@ -42,6 +46,11 @@ class RoleDriver:
         """Recheck the machine's timers and requests, and call `on_change` whether or not anything has changed."""
         self._changed.set()
         self._on_change()
+
+    def pollers(self) -> list[str]:
+        """Return the nodes that have recently asked for the list of directors, as this node's leaves do."""
+        oldest = trio.current_time() - POLL_TTL
+        return [node for node, at in self._polled_at.items() if at > oldest]
 
     async def run(self) -> None:
         """Run until canceled."""
@@ -90,5 +99,6 @@ class RoleDriver:
         except MalformedData as error:
             await call.refuse(FIRST_MESSAGE_CODE, str(error))
             return
+        self._polled_at[call.peer] = trio.current_time()
         self.wake()
         await call.reply(response)

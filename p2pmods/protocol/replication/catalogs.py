@@ -7,7 +7,9 @@ by their contents, so two members with the same project announce the same set.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from dataclasses import dataclass, field
+from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+    from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.replication.needs import Need
 
 CATALOG_TTL: Final = 30 * 86400  # seconds after its signing for which a catalog is valid
@@ -42,6 +45,7 @@ MAX_CLOCK_ERROR: Final = 86400  # seconds by which a member's clock may be ahead
 MEMBER_QUOTA: Final = 250_000, 100_000
 TEAM_QUOTA: Final = 2_000_000, 400_000
 FILE_OVERHEAD: Final = 4096  # bytes that a file takes besides its contents
+MAX_SEARCHED_SETS: Final = 8  # sets with a version whose keepers are looked up; a popular one is in hundreds
 _DOMAIN: Final = "catalog"
 
 
@@ -56,10 +60,18 @@ class ProjectSet:
 
     digest: bytes
     needs: frozenset[Need] = field(compare=False, repr=False)
+    ordered: tuple[Need, ...] = field(compare=False, repr=False)  # the same files, sorted by name
 
     @classmethod
     def of(cls, needs: Iterable[Need]) -> ProjectSet:
-        return cls(set_digest(needs := frozenset(needs)), needs)
+        distinct = frozenset(needs)
+        ordered = tuple(sorted(distinct))
+        return cls(set_digest(ordered), distinct, ordered)
+
+    def lists(self, name: str) -> bool:
+        """Return whether the set has the file with this `Need.name`."""
+        index = bisect_left(self.ordered, (name,))
+        return index < len(self.ordered) and self.ordered[index].name == name
 
     @property
     def prefix(self) -> bytes:
@@ -102,6 +114,19 @@ class Catalogs:
         after = cursor.position if cursor.epoch == self.cursor.epoch else 0
         changed = (catalog.announcement for node, catalog in self.members.items() if self._changed_at[node] > after)
         return CatalogList(self.cursor, tuple(CatalogVersion(item.node, item.serial) for item in changed))
+
+    def holders(self, module: ModuleVersion) -> list[str]:
+        """Return members that announce or keep a set with this version's zip or, if no set has that, its `.mod`."""
+        for name in (f"{module}.zip", f"{module}.mod"):
+            if found := list(islice((item for item in self.sets.values() if item.lists(name)), MAX_SEARCHED_SETS)):
+                digests = {item.digest for item in found}
+                return [
+                    node
+                    for node, catalog in self.members.items()
+                    if any(item.prefix in catalog.announcement.kept for item in found)
+                    or not digests.isdisjoint(summary.digest for summary in catalog.announcement.sets)
+                ]
+        return []
 
     def wants(self, node: str, serial: int, *, now: float) -> bool:
         """Return whether a catalog with this serial would be news."""

@@ -8,7 +8,7 @@ explains the messages for pieces, `directory/home.py` explains homes and leases,
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
@@ -34,6 +34,7 @@ from p2pmods.sumdb.tile_bundle import MAX_LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from types import UnionType
 
 
 MAX_PATH: Final = 1024  # characters
@@ -349,12 +350,13 @@ def pack_announcement(announcement: object) -> bytes:
 
 
 class AnnouncementReader:
-    """Decodes a stream of announcements from a body that arrives in chunks of any size."""
+    """Decodes a stream of length-prefixed messages of this `kind` from a body that arrives in chunks of any size."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: type | UnionType = Announcement) -> None:
+        self._kind = kind
         self._buffer = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[Announcement]:
+    def feed(self, data: bytes) -> Iterator[Any]:
         """Yield the announcements that `data` completes. Raises MalformedData."""
         self._buffer += data
         while len(self._buffer) >= 2:
@@ -363,8 +365,8 @@ class AnnouncementReader:
                 return
             announcement = decode(bytes(self._buffer[2:end]))
             del self._buffer[:end]
-            if not isinstance(announcement, Announcement):
-                raise MalformedData("piece announcement", f"unexpected {type(announcement).__name__}")
+            if not isinstance(announcement, self._kind):
+                raise MalformedData("announcement", f"unexpected {type(announcement).__name__}")
             yield announcement
 
 

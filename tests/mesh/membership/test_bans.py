@@ -29,7 +29,7 @@ async def test_reconnect_and_network_change_lift_different_bans() -> None:
     assert banned_roles("ann") == set(roles)
     for node in ("ann", "eve"):
         bans.unban(node)
-    assert banned_roles("ann") == {"unreachable", "unresponsive", "needs_relay", "unknown"}
+    assert banned_roles("ann") == {"unresponsive", "needs_relay", "unknown"}
     bans.unban_all()
     assert (banned_roles("ann"), banned_roles("eve")) == (set(), {"homes", "providers"})
 

@@ -376,13 +376,13 @@ async def test_invalid_names_in_a_query_are_reported_as_missing(scene: Scene) ->
 async def test_malformed_response_yields_no_provider(scene: Scene, answer: object) -> None:
     scene.world.publish(recorded=False)
     wanted = by_hash(scene, WIDGET)
-    answers = iter([answer, Have(b"\1")])
 
     async def respond(call: PeerRequest) -> None:
-        await call.reply(next(answers))
+        await call.reply(answer)
 
     scene.eve.links.on(WhichByHash, respond)
     assert await scene.mesh.by_hash.locate([wanted]) == {}
+    answer = Have(b"\1")
     assert await scene.mesh.by_hash.locate([wanted]) == {wanted.key: [scene.eve.node_id]}
 
 

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
+from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.replication import catalogs
 from p2pmods.protocol.replication.catalogs import CATALOG_TTL, Catalogs, ProjectSet, keepers, within_quota
@@ -148,3 +149,12 @@ def test_damaged_need_is_rejected_or_round_trips(text, at):
     else:
         assert parse_need(need.line.decode()[:-1]) == need
         assert str(need.key) == need.name
+
+
+@given(st.lists(st.sets(st.integers(0, 20), min_size=1), min_size=2, max_size=2), st.integers(0, 20))
+def test_holders_of_a_version_are_the_members_that_announce_or_keep_it(numbers, wanted):
+    known, (first, second) = table(), (project(*some) for some in numbers)
+    known.announce(ANN, "tag", "", {b"1" * 8: first, b"2" * 8: second}, [], now=NOW)
+    known.announce(BOB, "tag", "", {}, [second], now=NOW)
+    has_it = {node_id(ANN): wanted in numbers[0] | numbers[1], node_id(BOB): wanted in numbers[1]}
+    assert known.holders(ModuleVersion("example.org/m", f"v1.{wanted}.0")) == list(filter(has_it.get, has_it))

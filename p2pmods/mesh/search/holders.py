@@ -1,0 +1,174 @@
+"""Decides whom to ask for a module that the directory does not index.
+
+The public swarm is asked only through this node's neighbors. In a team, the order is:
+
+1. The likely holders: teammates that have just said that they have the version, or whose catalogs list it.
+2. The neighbors.
+3. All other members, in a survey (see `survey.py`).
+
+Catalogs lag behind and some members have none, so they only order the search. No miss is remembered, because a
+teammate may get the module at any moment.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
+from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.mesh.membership.fallback_peers import neighbors
+from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.transfer.messages import WhichByHash
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.links.response import PeerResponse
+    from p2pmods.mesh.membership.bans import PeerBans
+    from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.protocol.directory.rendezvous import View
+
+MAX_LIKELY_HOLDERS: Final = 3  # for one version
+MAX_REMEMBERED_VERSIONS: Final = 4096
+# Seconds in which a teammate must show that it is online. This is enough for a dial-back to fail.
+SILENCE_TIMEOUT: Final = 2.5
+
+
+class Holders:
+    """Chooses the peers to ask for a module version, and sends them requests.
+
+    `view` returns the known directors, and `pollers` the nodes that get their list from this one. The owner assigns
+    `announced`, which returns the members whose catalogs list a version.
+    """
+
+    def __init__(
+        self,
+        links: Links,
+        policy: SharingPolicy,
+        bans: PeerBans,
+        *,
+        view: Callable[[], View],
+        pollers: Callable[[], Iterable[str]],
+    ) -> None:
+        self.announced: Callable[[ModuleVersion], Iterable[str]] = lambda _module: ()
+        self._links = links
+        self._policy = policy
+        self._bans = bans
+        self._view = view
+        self._pollers = pollers
+        self._remembered: BoundedDict[ModuleVersion, tuple[str, ...]] = BoundedDict(MAX_REMEMBERED_VERSIONS)
+        self._last_provider = ""
+
+    def stages(self, module: ModuleVersion) -> list[list[str]]:
+        """Return the peers to ask before a survey, in groups whose members are asked together.
+
+        Each likely holder on the LAN is a group of its own. Remote teammates come last.
+        """
+        likely, nearby = self.likely(module), self.neighbors()
+        if self._last_provider in (nearby if self._policy.is_public else self._links.linked()):
+            likely.append(self._last_provider)
+        # A teammate that has just failed is left to the survey, so that no step waits for it.
+        failed = () if self._policy.is_public else self._bans.unreachable.banned(now=trio.current_time())
+        nodes = [node for node in dict.fromkeys([*likely, *nearby]) if node not in failed]
+        local = [node for node in nodes if not self.is_remote(node)]
+        groups = [[node] for node in local if node in likely]
+        groups.append([node for node in local if node not in likely])
+        groups.append([node for node in nodes if node not in local])
+        return [group for group in groups if group]
+
+    def likely(self, module: ModuleVersion) -> list[str]:
+        """Return a few teammates that probably have the version, best first."""
+        if self._policy.is_public:
+            return []
+        view, linked = self._view(), self._links.linked()
+        online = view.directors | linked
+        # In crowd mode, most members are leaves, and only their own directors know whether they are online.
+        announced = {node for node in self.announced(module) if node in online or view.is_crowded}
+        spread = homes(self._links.node_id.encode(), announced, len(announced))
+        ranked = sorted(spread, key=lambda node: (node not in online, node not in linked))
+        nodes = self._reachable([*self._remembered.get(module, ()), *ranked])
+        return sorted(nodes, key=self.is_remote)[:MAX_LIKELY_HOLDERS]
+
+    def neighbors(self) -> list[str]:
+        """Return the neighbors, except those that were just found unreachable."""
+        return self._reachable(neighbors(self._links, self._view().directors))
+
+    def online(self) -> list[str]:
+        """Return the directors and the linked nodes. Every other member is the leaf of one of them."""
+        return self._reachable(sorted(self._view().directors | self._links.linked()))
+
+    def leaves(self) -> list[str]:
+        """Return the leaves that keep a link to this node, and that other members therefore reach through it."""
+        return sorted(self._links.linked().intersection(self._pollers()) - self._view().directors)
+
+    def gossip_peers(self) -> list[str]:
+        """Return the teammates to tell about news, so that it reaches every member if each one passes it on.
+
+        Neighbors alone can form separate groups, or leave a member out. So each director also tells its leaves, and
+        the two directors that follow it in the ring of their IDs.
+        """
+        directors = sorted(self._reachable(self._view().directors))
+        start = bisect(directors, self._links.node_id)
+        following = (
+            [*directors[start:], *directors[:start]][:2] if self._links.node_id in self._view().directors else []
+        )
+        return self._reachable([*self.neighbors(), *self.leaves(), *following])
+
+    def relays(self) -> list[str]:
+        """Return the directors that may reach members that a survey misses, or none if it misses nobody.
+
+        It misses the directors that cannot connect to this node, and the leaves of those that run an older version.
+        """
+        directors = self._view().directors
+        if self._policy.is_public or directors.isdisjoint({*self._bans.relay_only_nodes(), *self._links.outdated}):
+            return []
+        return sorted(self._links.linked() & directors)
+
+    def is_remote(self, node: str) -> bool:
+        return not self._policy.is_public and self._policy.is_over_vpn(node)
+
+    def remember(self, module: ModuleVersion, node: str) -> None:
+        """Record that `node` says that it has files of the version."""
+        others = (other for other in self._remembered.get(module, ()) if other != node)
+        self._remembered[module] = tuple(sorted((node, *others), key=self.is_remote)[:MAX_LIKELY_HOLDERS])
+
+    def record_delivery(self, node: str) -> None:
+        """Record that `node` has delivered a file. It probably has the project's other files too."""
+        self._last_provider = node
+
+    def _reachable(self, nodes: Iterable[str]) -> list[str]:
+        skipped = self._bans.unreachable_nodes() | {self._links.node_id}
+        return [node for node in dict.fromkeys(nodes) if node not in skipped]
+
+    async def request(self, node: str, message: object, *, deadline: float) -> PeerResponse:
+        """Like `Links.request`, but give up early on a teammate that is offline, and avoid a node that has failed.
+
+        A teammate may need time to hash a zip, so one that is late gets a second request that takes no time to
+        answer. One that has just failed is still asked if it has a link, but it gets only a moment to respond.
+        """
+        has_failed = self._bans.unreachable.is_banned(node, now=trio.current_time())
+
+        async def send() -> PeerResponse:
+            return await self._links.request(node, message, deadline=deadline)
+
+        async def probe() -> PeerResponse:
+            with suppress(PeerRefused):
+                await self._links.ask(node, WhichByHash(()), DEFAULT_HEAD_START if has_failed else SILENCE_TIMEOUT)
+            raise NoResult
+
+        try:
+            if self._policy.is_public:
+                return await send()
+            attempts = Attempt(send, 0 if has_failed else DEFAULT_HEAD_START), Attempt(probe)
+            return await race(attempts, close=lambda late: late.discard_nowait())
+        except PeerError as error:
+            if not has_failed and not isinstance(error, PeerRefused):
+                self._bans.unreachable.ban(node, now=trio.current_time())
+            raise
