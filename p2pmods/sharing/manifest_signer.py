@@ -80,8 +80,12 @@ class ManifestSigner:
 
     async def _origin_manifest(self, module: ModuleVersion) -> Manifest | None:
         mod_h1, zip_h1 = [await self._origin_hash(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
-        if mod_h1 is None and zip_h1 is not None and self._local_hash(FileKey(module, FileKind.MOD)) is None:
+        if mod_h1 is None and zip_h1 is not None:
+            # The `.mod` may have come from a teammate that had no zip. The origin's zip then has to confirm it.
             mod_h1 = await self._mod_h1_from_zip(module)
+            local = self._local_hash(FileKey(module, FileKind.MOD))
+            if local is not None and local[0] != mod_h1:
+                return None
         return None if mod_h1 is None else Manifest(module, mod_h1, zip_h1)
 
     async def _mod_h1_from_zip(self, module: ModuleVersion) -> str | None:
