@@ -24,6 +24,7 @@ from p2pmods.projects.client_process import (
     process_name,
     read_go_command,
 )
+from p2pmods.projects.project_read_threads import DirectoryVisitor
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -88,10 +89,12 @@ class RunningBuild:
 class BuildScanner:
     """Scans the process table and reports each build once. Not thread-safe.
 
-    `environ` is used for processes whose environment the operating system hides.
+    `environ` is used for processes whose environment the operating system hides. With a `timeout`, a command whose
+    directory does not respond within that many seconds is left for a later scan.
     """
 
-    def __init__(self, environ: Mapping[str, str]) -> None:
+    def __init__(self, environ: Mapping[str, str], timeout: float | None = None) -> None:
+        self._visitor = None if timeout is None else DirectoryVisitor(timeout)
         self._environ = environ
         self._pids: set[int] = set()
         self._reported: set[tuple[psutil.Process, Path]] = set()
@@ -109,16 +112,25 @@ class BuildScanner:
         pids = set(psutil.pids())
         candidates, self._pids = pids if is_full else pids - self._pids, pids
         self._reported = {(process, program) for process, program in self._reported if process.pid in pids}
-        found = []
-        for process in _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full):
+        processes = _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full)
+        by_pid = {str(process.pid): process for process in processes}
+        found: list[RunningBuild] = []
+
+        def inspect(pid: str) -> None:
             with suppress(*PROCESS_ERRORS):
+                process = by_pid[pid]
                 program = go_executable(process)
-                if program is None or (process, program) in self._reported or _is_fork(process):
-                    continue
-                if (build := _inspect(process, program, self._environ)) is not None:
-                    found.append(build)
-                    self._reported.add((process, program))
-        return found
+                if program is not None and (process, program) not in self._reported and not _is_fork(process):
+                    found.extend(filter(None, [_inspect(process, program, self._environ)]))
+
+        if self._visitor is None:
+            for pid in by_pid:
+                inspect(pid)
+        else:
+            self._visitor.visit_all(by_pid, inspect)
+        builds = found.copy()  # A stuck thread may still add to it.
+        self._reported.update((build.process, build.program) for build in builds)
+        return builds
 
 
 def caches_in_use(caches: set[GoCache]) -> set[GoCache]:

@@ -101,7 +101,8 @@ class BuildWatcher:
 
     async def _watch_projects(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each new build, and track the build without a history. Runs until canceled."""
-        scanner, defaults = BuildScanner(self._environ), await self._temporary_directories()
+        scanner = BuildScanner(self._environ, limits.directory_timeout)
+        defaults = await self._temporary_directories()
         await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
         with closing(open_watcher(limits.build_poll_interval)) as watcher:
             created: list[Path] = []
