@@ -41,6 +41,7 @@ class BuildMode:
     toolchain: str = ""  # GOTOOLCHAIN
     go: str = ""  # the version of the `go` command, or empty if it is unknown
     platform: str = ""  # its GOHOSTOS_GOHOSTARCH
+    goroot: str = ""  # where it is installed, or empty if that is unknown
     # These come from the command's environment alone, because a later `go env -w` applies to the next build.
     goprivate: str = ""
     gonoproxy: str = ""
@@ -51,7 +52,8 @@ class BuildMode:
     @classmethod
     def of(cls, command: GoCommand, files: GoFiles, program: Path | None = None) -> BuildMode:
         """Describe a command that uses `files`. `program` is the executable of a running command. Blocks."""
-        environ, go = command.environment, _local_go(program, command.environment)
+        environ = command.environment
+        go, goroot = _started_go(program, environ)
         work = "off" if command.gowork == "off" else ""
         if files.work is not None and files.work.name != "go.work":
             work = files.work.name
@@ -65,6 +67,7 @@ class BuildMode:
             toolchain=command.settings.get("GOTOOLCHAIN", ""),
             go="" if go is None else go.version,
             platform="" if go is None else f"{go.system}_{go.machine}",
+            goroot=goroot,
             goprivate=environ.get("GOPRIVATE", ""),
             gonoproxy=environ.get("GONOPROXY", ""),
             goenv=environ.get("GOENV", ""),
@@ -91,8 +94,10 @@ class BuildMode:
         values = {"GOWORK": self.work, "-modfile": self.modfile, "-mod": self.mod}
         return " ".join(f"{name}={value}" for name, value in values.items() if value)
 
-    @property
     def local_go(self) -> LocalGo | None:
+        """Return the `go` command of such a build, which may have been upgraded or removed since. Blocks."""
+        if self.goroot:
+            return _go_in(Path(self.goroot))
         system, _, machine = self.platform.partition("_")
         return LocalGo(self.go, system, machine) if self.go else None
 
@@ -147,17 +152,19 @@ def _escape(file: str) -> str:
     return f"{escape_version(version)}.{kind}"
 
 
-def _local_go(program: Path | None, environ: Mapping[str, str]) -> LocalGo | None:
-    """Return the `go` command that the user started, or None if its release is unknown."""
-    running = None if program is None else _go_in(program.parent.parent)
-    if running is not None and f"/{TOOLCHAIN_PATH}@" not in Path(program or "").as_posix():
-        return running
+def _started_go(program: Path | None, environ: Mapping[str, str]) -> tuple[LocalGo | None, str]:
+    """Return the `go` command that the user started and its GOROOT, each as far as it is known."""
+    running = None
+    if program is not None:
+        running = _go_in(program.parent.parent)
+        if running is not None and f"/{TOOLCHAIN_PATH}@" not in program.as_posix():
+            return running, str(program.parent.parent)
     go = find_go(environ)
-    on_path = None if go is None else _go_in(guess_goroot(go))
-    if running is None or (on_path is not None and newest([on_path.version, running.version]) != on_path.version):
-        return on_path
-    # The command has switched to a downloaded toolchain, from a release that left no trace.
-    return replace(running, version=_FIRST_SWITCHING_GO)
+    on_path = go and _go_in(guess_goroot(go))
+    if go and on_path and (running is None or newest([on_path.version, running.version]) != on_path.version):
+        return on_path, str(guess_goroot(go))
+    # If it is running, it has switched to a downloaded toolchain, from a release that left no trace.
+    return running and replace(running, version=_FIRST_SWITCHING_GO), ""
 
 
 def _go_in(goroot: Path) -> LocalGo | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData, UserError, describe_error
@@ -16,7 +17,6 @@ from p2pmods.projects.required_files import check_consistency, required_toolchai
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from pathlib import Path
 
     from p2pmods.gocmd.project import Project
     from p2pmods.gocmd.toolchain_selection import LocalGo
@@ -49,7 +49,8 @@ def read_working_tree(
     `installed` returns the node's own `go` command, which counts only if no mode says which one was used.
     """
     tree = WorkingTree([directory / name for name in _PROJECT_FILES])
-    tree.go = max(modes, key=lambda mode: (bool(mode.go), mode.at)).local_go
+    commands = {mode: mode.local_go() for mode in sorted(modes, key=lambda mode: -mode.at)}
+    tree.go = next(filter(None, commands.values()), None)
     read = cache(GoFiles.read)  # Most modes differ only in their settings.
 
     def add(mode: BuildMode) -> None:
@@ -60,7 +61,7 @@ def read_working_tree(
             tree.is_vendored &= files.is_vendored
             tree.modules += [directory] if files.work is None else used_directories(files.work)
             project = read(files)
-            go = mode.local_go or tree.go or installed()
+            go = commands.get(mode) or tree.go or installed()
             _, toolchain = required_toolchain(files, project.mods, mode.environ(environ), go)
             tree.needs = tree.needs.union(needs_of(project, toolchain))
             check_consistency(project)
@@ -83,6 +84,8 @@ def read_working_tree(
 
 def _watch(tree: WorkingTree, directory: Path, mode: BuildMode) -> None:
     """Add the files that `mode` may read, whether or not they exist. Raises UserError or OSError."""
+    if mode.goroot:
+        tree.watched.append(Path(mode.goroot, "VERSION"))
     if mode.modfile:
         tree.watched += [directory / mode.modfile, (directory / mode.modfile).with_suffix(".sum")]
     if mode.work != "off":

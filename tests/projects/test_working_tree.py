@@ -120,6 +120,18 @@ def test_toolchain_depends_on_the_go_command_that_ran(tmp_path, on_path, goroot,
     assert bool(tree.needs.build) == needs_toolchain
 
 
+def test_upgraded_go_command_needs_no_toolchain(tmp_path):
+    directory = write_files(tmp_path / "project", {"go.mod": "module example.com/main\ngo 1.30.0\n"})
+    environ = {"GOTOOLCHAIN": "auto", "GOENV": "off", "PATH": ""}
+    command = GoCommand(directory, ["build"], environ)
+    old, new = (
+        BuildMode.of(command, command.find_files(), fake_go(tmp_path / name, name)) for name in ("1.22.0", "1.30.0")
+    )
+    assert read_working_tree(directory, [old, new], environ, lambda: OLD_GO).needs.build
+    fake_go(tmp_path / "1.22.0", "1.30.1")
+    assert not read_working_tree(directory, [old, new], environ, lambda: OLD_GO).needs.build
+
+
 def test_unreadable_project_has_a_problem(tmp_path, monkeypatch):
     def deny(_path, **_options):
         raise PermissionError(13, "Permission denied")

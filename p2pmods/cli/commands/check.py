@@ -245,7 +245,7 @@ def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, data: Path) -> B
         other = verdict
         if (used.root, used.is_vendored) != (files.root, files.is_vendored):
             project = used.read()
-            _, toolchain = required_toolchain(used, project.mods, mode.environ(os.environ), mode.local_go)
+            _, toolchain = required_toolchain(used, project.mods, mode.environ(os.environ), mode.local_go())
             required = _required_files(need.key for need in needs_of(project, toolchain).build)
             other = replace(_with_denied(_locate_files(data, required, used)), built_with=str(mode))
         if not (other := _with_direct(other, mode)).builds:
