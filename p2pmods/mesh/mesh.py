@@ -190,6 +190,10 @@ class Mesh:
         """Dial all known addresses again, without waiting for their backoff."""
         self._discovery.on_network_changed(self.local_addresses)
 
+    def add_addresses(self, addresses: Iterable[Address]) -> None:
+        """Keep dialing these addresses, which the team's document lists."""
+        self._discovery.add_addresses(addresses)
+
     def learn_records(self, records: Iterable[bytes]) -> None:
         """Learn the addresses of other nodes from signed records that a peer forwarded. Ignore invalid records."""
         for raw in records:

@@ -37,7 +37,7 @@ from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError, printable
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
-from p2pmods.mesh.discovery.interfaces import read_local_addresses
+from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_local_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers, save_or_log
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.membership.machine_names import own_name
@@ -356,7 +356,7 @@ class Swarms:
     def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Return the endpoints at which the members of `swarm` can reach this node."""
         mesh = self._running_mesh(swarm)
-        return () if mesh is None else mesh.local_addresses.endpoints
+        return () if mesh is None else _endpoints_in(swarm, mesh.local_addresses)
 
     # Secret rotation. See `Teams` in `p2pmods.team.rotation` for the methods that it calls.
 
@@ -623,6 +623,10 @@ class Swarms:
             mesh.sockets.close()
 
 
+def _endpoints_in(swarm: SwarmSetting, addresses: LocalAddresses) -> Sequence[Endpoint]:
+    return addresses.endpoints if swarm == PUBLIC_SWARM else addresses.team_endpoints
+
+
 class StoppedSwarms(Swarms):
     """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
@@ -635,7 +639,7 @@ class StoppedSwarms(Swarms):
             return ()
         config, ports = self._mesh_config(swarm)
         with closing(open_sockets(config.peer_listen, config.data, ports)) as sockets:
-            return read_local_addresses(config.peer_listen, sockets.port)[0].endpoints
+            return _endpoints_in(swarm, read_local_addresses(config.peer_listen, sockets.port)[0])
 
     async def _update_meshes(self, required: SwarmSetting | None = None) -> None:
         """Do nothing: the next start applies the memberships."""

@@ -11,7 +11,7 @@ from p2pmods.config.joined_swarms import MAX_HOST_LENGTH, MAX_TICKET_ADDRESSES, 
 from p2pmods.config.machine_labels import find_member, node_label
 from p2pmods.config.team_patterns import NO_PATTERNS
 from p2pmods.config.tickets import SEED_SIZE
-from p2pmods.config.values import Address
+from p2pmods.config.values import Address, parse_address
 from p2pmods.errors import UserError, printable
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.team.document import MAX_OPEN_TICKETS
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from p2pmods.team.roster import Roster
 
 MAX_OWN_ADDRESSES: Final = 3  # in a ticket; the others are those of teammates
+MAX_REPEATED_ADDRESSES: Final = 2  # in a ticket, of those that were given for earlier tickets
 
 
 class Administration:
@@ -59,8 +60,12 @@ class Administration:
         await self._document.edit(change, self._team.secret)
 
     async def invite(self, lifetime: int, label: str, addresses: Sequence[Address]) -> IssuedInvite:
-        """Issue an invite that expires after `lifetime` seconds, or a CI value if there is a `label`."""
+        """Issue an invite that expires after `lifetime` seconds, or a CI value if there is a `label`.
+
+        The present members learn `addresses` too, and later invites repeat them.
+        """
         issued: list[Ticket] = []
+        given = [str(address) for address in addresses if len(address.host) <= MAX_HOST_LENGTH]
 
         def change(document: Document) -> Document:
             labels = _ci_values(document).values()
@@ -70,7 +75,7 @@ class Administration:
                 raise UserError(f"team {self.name} already has {cause}", hint=advice)
             document, ticket = self._sync.editor(document).invite(secrets.token_bytes(SEED_SIZE), lifetime, label)
             issued.append(ticket)
-            return document
+            return self._sync.editor(document).add_addresses(given)
 
         await self._edit("invite", change)
         saved, ticket = self._document.saved, issued[0]
@@ -82,13 +87,18 @@ class Administration:
         }
 
     def _addresses(self, given: Sequence[Address]) -> tuple[Address, ...]:
-        """Return where a new member may find the team: at this node, and at the members that were seen last."""
+        """Return where a new member may find the team: at this node, earlier addresses and recent members."""
         members = sorted(self._roster.members.items(), key=lambda item: -item[1].last_seen)
         others = [
             end for node, item in members if node in self._document.current.members for end in item.endpoints[:1]
         ]
-        own = self._mesh.local_addresses.endpoints[:MAX_OWN_ADDRESSES]
-        found = (*given, *(Address(endpoint.host, endpoint.port) for endpoint in (*own, *others)))
+        own = self._mesh.local_addresses.team_endpoints[:MAX_OWN_ADDRESSES]
+        found = (
+            *given,
+            *(Address(endpoint.host, endpoint.port) for endpoint in own),
+            *map(parse_address, self._document.current.addresses[:MAX_REPEATED_ADDRESSES]),
+            *(Address(endpoint.host, endpoint.port) for endpoint in others),
+        )
         return tuple(item for item in dict.fromkeys(found) if len(item.host) <= MAX_HOST_LENGTH)[
             :MAX_TICKET_ADDRESSES
         ]

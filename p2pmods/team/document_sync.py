@@ -23,6 +23,7 @@ from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import new_secret
+from p2pmods.config.values import parse_address
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, UserError, problem_of
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.identity.swarm import entrance
@@ -121,6 +122,7 @@ class DocumentSync:
         if self._mesh is None:
             self._nursery.start_soon(_run_in, self._scope, partial(supervised, "team document", self._run))
         self._mesh = mesh
+        mesh.add_addresses(map(parse_address, document.current.addresses))
         self._changed.set()
 
     def stop(self) -> None:
@@ -134,6 +136,7 @@ class DocumentSync:
             self.refusals.clear()
         for mesh in self._meshes():
             mesh.links.close_unwelcome()
+            mesh.add_addresses(map(parse_address, self.document.current.addresses))
         self._changed.set()
 
     def on_new_ticket(self) -> None:

@@ -136,4 +136,4 @@ async def connect_member(new: Mesh, node: str, addresses: Iterable[Endpoint]) ->
 
 def own_addresses(mesh: Mesh) -> tuple[Endpoint, ...]:
     """Return the addresses at which other nodes can reach this one."""
-    return mesh.local_addresses.endpoints[:MAX_ADDRESSES]
+    return mesh.local_addresses.team_endpoints[:MAX_ADDRESSES]

@@ -39,6 +39,7 @@ MIN_RESOLVE_INTERVAL: Final = 1.0  # seconds between the first two queries for a
 MAX_RESOLVE_INTERVAL: Final = 30.0  # seconds
 # IP addresses of one host name that are dialed. Every node picks the same ones, and meets the other nodes there.
 MAX_RESOLVED: Final = 16
+MAX_ADDED_ADDRESSES: Final = 64  # addresses that a team's document can add while the node runs
 WARNING_DELAY: Final = 2.0  # seconds after the start; machines that are switched on together need a moment
 MIN_SAVE_INTERVAL: Final = 1.0  # seconds between the first two saves of known peers; doubles after each save
 # seconds
@@ -152,6 +153,13 @@ class Discovery:
         self._network_changed.set()
         self._network_changed = trio.Event()
 
+    def add_addresses(self, addresses: Iterable[Address]) -> None:
+        """Dial `addresses` like the configured ones from now on, but without reporting those that fail."""
+        for peer in addresses:
+            if peer not in self._resolved and len(self._resolved) < len(self._sources.peers) + MAX_ADDED_ADDRESSES:
+                self._resolved[peer] = ()
+                self._set_resolved(peer, (peer,) if _is_numeric(peer.host) else ())
+
     def withdrawn(self, node_id: str) -> None:
         """Record that a node has withdrawn its mDNS announcement."""
         self._candidates.withdraw(node_id)
@@ -193,9 +201,6 @@ class Discovery:
                     nursery.start_soon(self._receive_hints, self._sources.hints)
                 if self._sources.dns_lookup is not None:
                     nursery.start_soon(self._query_dns, self._sources.dns_lookup)
-                for peer in self._resolved:
-                    if not _is_numeric(peer.host):
-                        nursery.start_soon(self._resolve_regularly, peer)
                 await self._dial_all(nursery)
         finally:
             self._save()
@@ -245,7 +250,12 @@ class Discovery:
         self._wake.set()
 
     async def _dial_all(self, nursery: trio.Nursery) -> None:
+        seen: set[Address] = set()
         while True:
+            for peer in self._resolved.keys() - seen:
+                seen.add(peer)
+                if not _is_numeric(peer.host):
+                    nursery.start_soon(self._resolve_regularly, peer)
             attempt = self._candidates.next_attempt(now=trio.current_time())
             if attempt is not None:
                 nursery.start_soon(self._try, attempt)
@@ -283,6 +293,8 @@ class Discovery:
 
     def _note_unreachable(self, address: Address, reason: str) -> None:
         """Record that a configured address failed, and warn once."""
+        if address not in self._sources.peers:
+            return
         self._unreachable[address] = reason
         is_due = address not in self._warned and trio.current_time() >= self._started_at + WARNING_DELAY
         if is_due and not self._is_connected(address):

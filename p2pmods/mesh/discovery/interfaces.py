@@ -226,6 +226,7 @@ class LocalAddresses:
     - `multicast` has one IP address for each interface in use, on which mDNS runs.
     - `subnets` and `kinds` describe the interfaces in use.
     - `vpn_addresses` are this machine's VPN addresses, except one that the user chose to listen on.
+    - `tunnels` has one endpoint on each VPN interface on which the node listens.
     - `interfaces` lists all interfaces, used or not. Comparisons ignore it, because container interfaces come and go
       constantly.
     """
@@ -237,7 +238,13 @@ class LocalAddresses:
     kinds: frozenset[InterfaceKind]
     port: int
     vpn_addresses: frozenset[str] = frozenset()
+    tunnels: tuple[Endpoint, ...] = ()
     interfaces: tuple[Interface, ...] = field(default=(), compare=False)
+
+    @property
+    def team_endpoints(self) -> tuple[Endpoint, ...]:
+        """The endpoints to give a teammate, best first. At home, only a tunnel's can be reached from the office."""
+        return tuple(dict.fromkeys([*self.endpoints[:1], *self.tunnels, *self.endpoints]))
 
     @property
     def best(self) -> Address:
@@ -313,11 +320,14 @@ def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: in
     if listening is None or listening.is_unspecified:
         used = [interface for interface in interfaces if interface.is_used]
         version = listening.version if listening else None
+        vpns = _addresses_by_interface([i for i in interfaces if i.kind is InterfaceKind.VPN], version)
+        tunnels = [ip.ip for _, ips in vpns for ip in [ip for ip in ips if _can_be_dialed(ip.ip)][:1]]
         selected = _addresses_by_interface(used, version) or _addresses_by_interface(
             [i for i in interfaces if i.kind is InterfaceKind.LOOPBACK], version
         )
     else:  # The user chose this address, so the interface's kind does not matter.
         selected = [(i, [ip for ip in i.addresses if ip.ip == listening]) for i in interfaces]
+        tunnels = []
     addresses = [ip for _, ips in selected for ip in ips]
     hosts = [str(ip.ip) for ip in addresses if _can_be_dialed(ip.ip)][:MAX_ENDPOINTS]
     return LocalAddresses(
@@ -331,6 +341,7 @@ def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: in
         port=port,
         vpn_addresses=frozenset(str(ip.ip) for i in interfaces if i.kind is InterfaceKind.VPN for ip in i.addresses)
         - {str(listening)},
+        tunnels=tuple(Endpoint(str(host), port) for host in tunnels),
         interfaces=tuple(interfaces),
     )
 

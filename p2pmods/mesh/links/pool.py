@@ -55,6 +55,7 @@ log = structlog.get_logger()
 MAX_OUTDATED: Final = 1000
 _MAX_RETRIES: Final = 4  # attempts at a request whose link closes before the peer handles it
 STALE_SECRET_REASON: Final = "the team's secret was rotated, so this node is not in this swarm anymore"  # noqa: S105
+_DETOUR_REASON: Final = "there is already a connection without the VPN"
 UNWELCOME_REASON: Final = "it is not known to be a member of the team"
 
 
@@ -136,6 +137,8 @@ class Links:
         self._context = contextvars.copy_context()
         # Whether failure detection reports a peer as alive. Its link then needs only rare pings.
         self.is_probed: Callable[[str], bool] = lambda _node: False
+        # Whether a local address is a VPN's. A link that is dialed from it never replaces one on the LAN.
+        self.is_tunnel: Callable[[str], bool] = lambda _local_host: False
         self._on_linked = on_linked
         self._on_unlinked = on_unlinked
         self._dialed = self._accepted = self._rejected = self._failed = 0
@@ -384,6 +387,9 @@ class Links:
         # During a rotation, a link to the peer's pool for a former secret must not replace the one to its old mesh.
         if link.is_dialer and _is_former(link) and self.is_linked(link.peer):
             raise PeerError(link.peer, "duplicate connection")
+        existing = self.table.find(link.peer) if link.is_dialer and self.is_tunnel(link.local_host) else None
+        if existing is not None and not self.is_tunnel(existing.local_host):
+            raise PeerError(link.peer, _DETOUR_REASON)
         self.table.admit(link)
 
     def opened(self, link: Link) -> None:
@@ -446,6 +452,8 @@ class Links:
             raise
         if link.mux.is_open:
             return link
+        if link.reason == _DETOUR_REASON and (existing := self.table.find(link.peer)) is not None:
+            return existing
         # The peer sets the protocol name before it is authenticated, so the name counts only after the handshake.
         if link.is_secure and _is_former(link):
             self.is_secret_stale = True

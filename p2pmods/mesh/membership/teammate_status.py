@@ -39,6 +39,7 @@ class TeammateStatus:
         self._policy = policy
         self._local_addresses = local_addresses
         self._reported: dict[str, LinkStatus] = {}  # by linked node
+        links.is_tunnel = self._is_tunnel
         links.on(LinkStatus, self._handle_notice)
 
     def is_over_vpn(self, node: str) -> bool:
@@ -47,7 +48,10 @@ class TeammateStatus:
         return self._has_tunnel_to(node) or (reported is not None and reported.is_over_vpn)
 
     def _has_tunnel_to(self, node: str) -> bool:
-        return not self._policy.is_public and self._links.local_host(node) in self._local_addresses().vpn_addresses
+        return self._is_tunnel(self._links.local_host(node))
+
+    def _is_tunnel(self, local_host: str) -> bool:
+        return not self._policy.is_public and local_host in self._local_addresses().vpn_addresses
 
     def why_not_uploading(self, node: str) -> str | None:
         """Return why a teammate says that it is not uploading, or None."""

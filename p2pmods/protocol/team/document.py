@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from p2pmods.protocol.team.entries import (
     KINDS,
+    MAX_TEAM_ADDRESSES,
+    Addresses,
     Admission,
     Appointment,
     Invitation,
@@ -59,6 +61,7 @@ class Document:
     `entries` has those that count, by ID, and `digest` is their hash. `epoch` grows with each change of the
     administrators. `seats` has all members, and the keys that have left or were removed. `secret` is the hash of the
     team's secret. It is None after simultaneous removals, because each of their secrets is known to a removed key.
+    `addresses` are the latest that the administrators have given in invites, newest first.
     """
 
     def __init__(self, team_id: str, entries: Iterable[Signed[Any]] = ()) -> None:
@@ -104,7 +107,12 @@ class Document:
         policies = _best(valid, attrgetter("signer"), attrgetter("epoch", "number", "author"))
         self.policy: Signed[Policy] | None = policies[-1] if policies else None
 
-        kept = (*appointments, *self.rolls, *secrets, *self.invitations, *admissions, *profiles, *policies)
+        lists = _best(filter(self.has_authority, given[Addresses]), attrgetter("signer"), attrgetter("serial"))
+        listed = dict.fromkeys(address for signed in reversed(lists) for address in signed.body.addresses)
+        self.addresses: tuple[str, ...] = tuple(listed)[:MAX_TEAM_ADDRESSES]
+        self.addresses_serial: int = lists[-1].body.serial if lists else 0
+
+        kept = (*appointments, *self.rolls, *secrets, *self.invitations, *admissions, *profiles, *policies, *lists)
         self.entries: dict[bytes, Signed[Any]] = {signed.id: signed for signed in kept}
         self.digest = hash_ids(self.entries)
 

@@ -14,6 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.config.tickets import Ticket
 from p2pmods.protocol.identity.key import id_from_public_key, node_id, public_bytes, public_key_from_id
 from p2pmods.protocol.team.entries import (
+    MAX_NUMBER,
+    MAX_TEAM_ADDRESSES,
+    Addresses,
     Admission,
     Appointment,
     Claim,
@@ -33,7 +36,7 @@ from p2pmods.protocol.team.entries import (
 from p2pmods.protocol.wire.codec import MAX_ELEMENTS, evolve
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Sequence
 
     from p2pmods.protocol.team.document import Document
 
@@ -110,6 +113,15 @@ class Editor:
         ticket = Ticket(team_id, seed, signer, entry.signature, state, entry.term, self.now, expires, label)
         return self.document.merged([signed]), ticket
 
+    def add_addresses(self, addresses: Sequence[str]) -> Document:
+        """Make every member dial `addresses`. At the limit, they replace the oldest."""
+        return self._add(self._addresses(addresses)) if addresses else self.document
+
+    def _addresses(self, new: Sequence[str]) -> Addresses:
+        listed = dict.fromkeys([*new, *self.document.addresses])
+        serial = min(max(self.document.addresses_serial + 1, self.now), MAX_NUMBER)
+        return Addresses(serial, tuple(listed)[:MAX_TEAM_ADDRESSES])
+
     def remove(self, nodes: Collection[str], tickets: Collection[bytes], secret: bytes) -> Document:
         """Remove members and CI tickets, void the other tickets, and change the secret."""
         return replace(self, document=self._add(self._roll(nodes, tickets))).name_secret(secret)
@@ -138,12 +150,14 @@ class Editor:
     def dismiss(self, node: str, secret: bytes) -> Document:
         """Make the administrator `node` an ordinary member, and change the secret.
 
-        That voids all its entries. The root signs again the removals, the policy and the CI tickets that are in
-        effect here, so only the edits that this machine has not heard of are lost.
+        That voids all its entries. The root signs again the removals, the policy, the addresses and the CI tickets
+        that are in effect here, so only the edits that this machine has not heard of are lost.
         """
         document = self.document
         signed: list[Signed[Any] | None] = [document.policy, *(i for i in document.invitations if i.body.label)]
         kept = [item.body for item in signed if item is not None and item.signer == node]
+        if document.addresses:
+            kept.append(self._addresses(()))
         return replace(self, document=self._add(self._next_term(node), self._roll((), ()), *kept)).name_secret(secret)
 
     def _next_term(self, node: str) -> Appointment:

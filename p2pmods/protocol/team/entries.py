@@ -15,6 +15,7 @@ import attrs
 
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.config.tickets import LABEL
+from p2pmods.config.values import parse_address
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     NODE_ID_SIZE,
@@ -40,6 +41,8 @@ MAX_DOCUMENT: Final = 8 << 20  # bytes
 MAX_ENTRIES: Final = 4000  # The IDs of this many fit in one message.
 MAX_TERM: Final = (1 << 16) - 1
 MAX_NUMBER: Final = (1 << 32) - 1  # the largest time, serial or policy number
+MAX_TEAM_ADDRESSES: Final = 8
+_MAX_ADDRESS_LENGTH: Final = 261  # the longest host name, and a port
 _NUMBER: Final = between(0, MAX_NUMBER)
 _LENGTH_SIZE: Final = 4  # bytes before each entry in a list
 
@@ -55,6 +58,11 @@ def _check_name(_: object, __: object, name: str) -> None:
 def _check_label(_: object, __: object, label: str) -> None:
     if label and not LABEL.fullmatch(label):
         raise ValueError("invalid label")
+
+
+def _check_address(_: object, __: object, address: str) -> None:
+    if len(address) > _MAX_ADDRESS_LENGTH or parse_address(address).port == 0:
+        raise ValueError("invalid address")
 
 
 @part
@@ -182,8 +190,16 @@ class Profile:
     has_left: bool
 
 
+@part
+class Addresses:
+    """Signed by an administrator or the root: where every member looks for the team, as `HOST:PORT`, newest first."""
+
+    serial: int = attrs.field(validator=_NUMBER)
+    addresses: tuple[str, ...] = attrs.field(validator=each(MAX_TEAM_ADDRESSES, _check_address))
+
+
 KINDS: Final[dict[int, type]] = dict(
-    enumerate((Appointment, Roll, SecretHash, Invitation, Admission, Policy, Profile), start=1)
+    enumerate((Appointment, Roll, SecretHash, Invitation, Admission, Policy, Profile, Addresses), start=1)
 )
 _NUMBERS: Final = {cls: kind for kind, cls in KINDS.items()}
 

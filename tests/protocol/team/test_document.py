@@ -14,6 +14,8 @@ from p2pmods.protocol.team.document import Document
 from p2pmods.protocol.team.edits import Editor, claim_for, format_recovery_code, root_key
 from p2pmods.protocol.team.entries import (
     MAX_ENTRIES,
+    MAX_TEAM_ADDRESSES,
+    Addresses,
     Standing,
     decode_entries,
     encode_entries,
@@ -132,6 +134,25 @@ def test_dismissal_keeps_the_known_edits_of_the_administrator_and_voids_the_othe
     assert merged.standing(IDS[EVE]) == Standing.REMOVED
     assert (merged.policy.body.text, merged.names_secret(secret(2))) == ("cooldown = '7d'", True)
     assert check_claim(merged, IDS[MALLORY], claim_for(ci, IDS[MALLORY]), clock=NOW, now=NOW).body.label == "ci"
+
+
+def test_addresses_of_all_administrators_are_merged_and_outlast_a_dismissal():
+    document = edit(office(BOB, EVE)[0], ROOT).appoint(IDS[BOB])
+    by_ann = edit(document, ANN).add_addresses(["ann.example:1"])
+    by_bob = edit(document, BOB, NOW + 1).add_addresses(["bob.example:1"])
+    by_eve = edit(document, EVE, NOW + 2).add_addresses(["eve.example:1"])
+    merged = union(by_ann, by_bob, by_eve)
+    assert merged.addresses == ("bob.example:1", "ann.example:1")
+    assert edit(merged, ROOT).dismiss(IDS[ANN], secret(2)).addresses == merged.addresses
+    for port in range(1, 21):
+        merged = edit(merged, ANN).add_addresses([f"10.0.0.1:{port}"])
+    assert merged.addresses == tuple(f"10.0.0.1:{20 - age}" for age in range(MAX_TEAM_ADDRESSES))
+
+
+@pytest.mark.parametrize("address", ["", "host", "host:0", ":1", "a b:1", "\x1b[2J:1", "[x]:1", "a" * 300 + ":1"])
+def test_invalid_address_is_rejected(address):
+    with pytest.raises((ValueError, MalformedData)):
+        Addresses(1, (address,))
 
 
 def test_ci_ticket_survives_removals_until_it_is_revoked_and_admits_nobody():
