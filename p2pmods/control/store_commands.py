@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.status import HttpsReport, StatusReport
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile, Usage
+    from p2pmods.upstream.goproxy_list import Upstream
 
 T = TypeVar("T")
 
@@ -64,7 +65,7 @@ class StoreCommands:
         self.cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown  # likewise
         self.is_withheld: Callable[[str], bool] = lambda _path: False  # likewise; see `PublicPaths`
         self.https_report: Callable[[], HttpsReport | None] = lambda: None  # likewise, once its servers are built
-        self.is_offline: Callable[[], bool] = lambda: True  # whether the upstream is off or known to be unreachable
+        self.upstream: Callable[[], Upstream | None] = lambda: None  # None if the settings cannot be read
         self.writes_to_bucket = False
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`

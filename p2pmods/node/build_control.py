@@ -71,7 +71,7 @@ def build_control(
         is_scanned=lambda: ingest.maintenance.is_scanned,
         build_status=status.report,
     )
-    commands.is_offline = lambda: upstream.client.is_offline
+    commands.upstream = lambda: upstream.client
     commands.writes_to_bucket = config.writes_to_bucket
     commands.cooldown_report = fetch.cooldown.report
     file_commands = FileCommands(

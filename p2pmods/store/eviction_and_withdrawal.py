@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from dataclasses import replace
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
@@ -166,7 +167,9 @@ class Evictor:
 
         `_requested` must be checked first, because an entry is removed from it only after the row has the new time.
         """
-        return candidate.key in self._requested or self._core.rows.evictable_zip(candidate.key) != candidate
+        if candidate.key in self._requested or (current := self._core.rows.evictable_zip(candidate.key)) is None:
+            return True
+        return replace(current, in_module_cache=candidate.in_module_cache) != candidate
 
     def _module_cache_copy(self, row: StoredFile) -> StoredFile | None:
         """Return the module cache's row for the same zip, if that file is unchanged since it was verified."""

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
@@ -78,12 +78,15 @@ class PolicyClient:
         self._steps = steps
         self._methods = {step.url: _ProbeMethod(None, trio.Lock()) for step in steps}
 
-    async def probe(self, path: str, client_env: ClientEnvironment | None, *, corporate_only: bool) -> Availability:
+    async def probe(
+        self, path: str, client_env: ClientEnvironment | None, *, corporate_only: bool, reads_body: bool = False
+    ) -> Availability:
         """Probe the GOPROXY list for the zip at `path`, in the order that `go` uses.
 
         With `corporate_only`, return UNKNOWN at the first proxy that is not a corporate proxy. Raises PolicyRefusal
         if a proxy refuses the version on purpose, unless `go` would continue to a proxy that serves it, or to
-        `direct` or `off`.
+        `direct` or `off`. With `reads_body`, a zip counts as served only if its first byte arrives, because a captive
+        portal may answer a HEAD request as a proxy would.
         """
         result, refusal = Availability.ABSENT, None
         for step in self._steps:
@@ -92,7 +95,7 @@ class PolicyClient:
             if step.url is None or (corporate_only and not await self._is_corporate(step.url, client_env)):
                 return Availability.UNKNOWN
             try:
-                await self._probe_proxy(step.url, path, client_env)
+                await self._probe_proxy(step.url, path, client_env, reads_body=reads_body)
             except NotFound:
                 continue
             except UpstreamFailed as error:
@@ -153,13 +156,17 @@ class PolicyClient:
         except UpstreamFailed:
             return False
 
-    async def _probe_proxy(self, base: str, path: str, client_env: ClientEnvironment | None) -> None:
+    async def _probe_proxy(
+        self, base: str, path: str, client_env: ClientEnvironment | None, *, reads_body: bool
+    ) -> None:
         """Return normally if the proxy serves the zip at `path`. Otherwise raise UpstreamFailed."""
         if base.startswith("file:"):
             if not await trio.to_thread.run_sync(os.path.isfile, file_path(base, path), abandon_on_cancel=True):
                 raise UpstreamNotFound(base, "no such file")
             return
         state = self._methods[base]
+        if reads_body:
+            state = replace(state, method=b"GET")
         if state.method is None:  # Detection takes two requests, so only one probe does it while the others wait.
             with trio.move_on_after(self._client.limits.probe_detection_timeout) as scope:
                 async with state.detecting:

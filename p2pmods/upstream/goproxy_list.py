@@ -183,7 +183,7 @@ class Upstream:
         finally:
             self._finished_at[key] = trio.current_time()
 
-    async def probe_zip(self, key: FileKey, *, corporate_only: bool) -> Availability:
+    async def probe_zip(self, key: FileKey, *, corporate_only: bool, reads_body: bool = False) -> Availability:
         """Check whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
         path = key.module.path
         route = self._privacy.route(path)
@@ -192,7 +192,9 @@ class Upstream:
         if not route.uses_proxies:
             return Availability.ABSENT
         policy = self._clients_for(route.upstream).policy
-        return await policy.probe(key.url_path, client_env_for(path), corporate_only=corporate_only)
+        return await policy.probe(
+            key.url_path, client_env_for(path), corporate_only=corporate_only, reads_body=reads_body
+        )
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
         """Return the body of `@v/list` and its source. Raises UpstreamFailed or InvalidPath."""

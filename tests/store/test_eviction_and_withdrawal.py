@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -141,6 +142,16 @@ async def test_only_the_same_zip_in_the_module_cache_counts(
     assert not zips(store)[WIDGET].in_module_cache, "nothing has verified it yet"
     index_module_cache(store, cache)
     assert zips(store)[WIDGET].in_module_cache is is_cached
+
+
+async def test_deleted_copy_matters_only_if_the_eviction_relies_on_it(store: Store, tmp_path: Path) -> None:
+    put_all(store)
+    cache = in_module_cache(tmp_path, store, key("zip"))
+    index_module_cache(store, cache)
+    cache.find(key("zip")).unlink()
+    found = zips(store)[WIDGET]
+    assert store.evict(found, "") == 0
+    assert store.evict(replace(found, in_module_cache=False), "") == found.size
 
 
 async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:

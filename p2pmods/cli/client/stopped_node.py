@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.reports.status import StatusReport
     from p2pmods.store.store import Store
+    from p2pmods.upstream.goproxy_list import Upstream
 
 
 @dataclass(frozen=True)
@@ -124,7 +125,8 @@ class _DirectoryState:
             is_scanned=lambda: config is not None,
             build_status=partial(self._status, config),
         )
-        commands.is_offline = lambda: config is None or config.offline or config.texts["upstream"] == "off"
+        if config is not None:
+            commands.upstream = partial(self._open_upstream, config)
         commands.writes_to_bucket = config is not None and config.writes_to_bucket
         return commands
 
@@ -135,6 +137,19 @@ class _DirectoryState:
         read_or_tolerate(read_joined_swarms, self.data)  # A node would go on without it, but most commands must not.
         config = load_settings({"data": str(self.data)}, show_notices=False)
         return StoppedSwarms(config, Privacy(config, GoSettings(os.environ)), self.tasks)
+
+    def _open_upstream(self, config: Config) -> Upstream:
+        """Return a client for the proxies in GOPROXY. The imports are late, because only `clean` needs them."""
+        from p2pmods.upstream.goproxy_list import Upstream
+        from p2pmods.upstream.limits import UpstreamLimits
+        from p2pmods.upstream.net.circuit_breaker import HostReachability
+        from p2pmods.upstream.proxy.client import ProxyClient
+
+        go = GoSettings(os.environ)
+        reachability = HostReachability(forced=config.offline)
+        client = ProxyClient(reachability, limits=UpstreamLimits(), goauth=partial(go.get, "GOAUTH"))
+        self.opened.callback(client.close)
+        return Upstream(Privacy(config, go), client=client, vcs=None, reachability=reachability)
 
     def _status(self, config: Config | None, commands: StoreCommands) -> StatusReport:
         report = commands.store_status(None if config is None else limit_in_bytes(config.disk_limit, self.data))

@@ -261,4 +261,5 @@ class RangeProbe(Transfer):
             raise BodyStarted
 
     def finish(self) -> None:
-        pass
+        if self.method == b"GET" and not self._is_start_checked:
+            raise UpstreamUnavailable(self.source, "invalid response: empty", status=200)

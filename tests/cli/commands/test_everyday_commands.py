@@ -26,6 +26,7 @@ from p2pmods.protocol.replication.catalogs import ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.replication.team import read_catalogs, write_catalogs
+from p2pmods.testing import upstream_faults as faults
 from tests.cli.commands.test_init import machine  # noqa: F401 - a fixture
 from tests.cli.world import COLOR, GREET, NEWER
 from tests.scripts import script
@@ -229,6 +230,47 @@ async def test_clean_works_through_the_running_node(ann: Machine) -> None:
     assert "(1 module)" in await succeed(ann, "clean")
     assert not list(ann.data.glob("modules/**/*.zip"))
     await succeed(ann, "get", str(COLOR))
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_clean_keeps_a_zip_unless_the_upstream_serves_it_now(ann: Machine, is_running: bool) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    if not is_running:
+        await succeed(ann, "stop")
+    upstream = ann.world.upstream
+    served = dict(upstream.files)
+    upstream.remove(COLOR)
+    assert await cleaned(ann) == (0, 1, False)
+    upstream.files.update(served)
+    for fault in (faults.status(500), faults.body(b""), faults.body(b"log in", "text/plain"), faults.login_page()):
+        upstream.fault(".zip", fault)
+        assert await cleaned(ann) == (0, 1, True)
+        upstream.clear_faults()
+    if not is_running:
+        assert await cleaned(ann) == (1, 0, False)
+
+
+@pytest.mark.parametrize("state", ["intact", "damaged", "deleted"])
+async def test_clean_offline_relies_only_on_a_present_copy_in_the_module_cache(ann: Machine, state: str) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    await succeed(ann, "stop")
+    (stored,) = ann.data.glob("modules/**/*.zip")
+    copy = ann.home / "mod" / "cache" / "download" / stored.relative_to(ann.data / "modules")
+    copy.parent.mkdir(parents=True)
+    if state != "deleted":
+        copy.write_bytes(stored.read_bytes() if state == "intact" else stored.read_bytes()[::-1])
+    result = await cleaned(
+        ann, P2PMODS_UPSTREAM=f"http://{free_address()}", P2PMODS_MODULE_CACHE=str(ann.home / "mod")
+    )
+    assert result == ((1, 0, True) if state == "intact" else (0, 1, True))
+
+
+async def cleaned(user: Machine, **env: str) -> tuple[int, int, bool]:
+    """Run `clean`, and return the numbers of freed and irreplaceable zips, and whether it saw an outage."""
+    report = json.loads((await user.run("clean", "--json", **env)).out)
+    return report["freed"]["files"], report["irreplaceable"]["files"], report["offline"]
 
 
 @pytest.mark.parametrize("trust", ["local", "conflicting"])
