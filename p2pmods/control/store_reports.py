@@ -137,8 +137,16 @@ def why_report(
 def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.file_rows.search(text, MAX_LISTED)
+    only_pinned: dict[ModuleVersion, list[StoredFile]] = {}
+    for file in _pinned_files(store):
+        module = file.key.module
+        if text.lower() in str(module).lower() and not any(store.rows_for(FileKey(module, k)) for k in FileKind):
+            only_pinned.setdefault(module, []).append(file)
+    for module, files in sorted(only_pinned.items())[: MAX_LISTED - len(rows)]:
+        has_zip = any(file.key.kind is FileKind.ZIP for file in files)
+        rows.append((module.path, module.version, max(file.size for file in files), False, has_zip))
     return {
-        "count": count,
+        "count": count + len(only_pinned),
         "modules": [
             {
                 "module": path,
@@ -153,6 +161,12 @@ def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchRepor
     }
 
 
+def _pinned_files(store: Store) -> list[StoredFile]:
+    """Return all pinned files, including the copies that are kept for teammates. Blocks."""
+    modules = {key.module for key, _ in store.pinned.hashes()}
+    return [file for module in modules for file in store.pinned.files_for(module)]
+
+
 def private_files(
     store: Store, module_cache: ModuleCache | None, team_for: Callable[[str], str | None]
 ) -> list[PrivateFile]:
@@ -163,8 +177,7 @@ def private_files(
     sizes: dict[FileKey, int] = {}
     if module_cache is not None:
         sizes |= module_cache.sizes(lambda path: team_for(path) is not None)
-    pinned = [file for module in store.pinned.modules() for file in store.pinned.files_for(module)]
-    for files in itertools.chain([pinned], store.pages()):
+    for files in itertools.chain([_pinned_files(store)], store.pages()):
         sizes |= {file.key: file.size for file in files if team_for(file.key.module.path)}
     return [
         {

@@ -82,13 +82,13 @@ class LocalFiles:
         Refused versions are left out. So are pinned files that only a client with a go.sum hash can get.
         """
         found: dict[str, set[FileKind]] = {}
+        for file in self._store.pinned.files_of_path(path):  # These come first, because they may move into the store.
+            if file.h1 == self._store.signed_h1(file.key):
+                found.setdefault(file.key.module.version, set()).add(file.key.kind)
         distrusted = {key.module.version for key in self._store.distrusted(path)}
         stored = (held for held in self._store.versions(path) if held.version not in distrusted)
         for held in (*stored, *self._module_cache_versions(path)):
             found.setdefault(held.version, set()).update(kind for kind in FileKind if getattr(held, kind.value))
-        for file in self._store.pinned.files_of_path(path):
-            if file.h1 == self._store.signed_h1(file.key):
-                found.setdefault(file.key.module.version, set()).add(file.key.kind)
         return {
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
         }

@@ -36,6 +36,7 @@ from p2pmods.errors import (
     MalformedData,
     Refused,
     SourceError,
+    StoreChanged,
     StoreError,
     Unavailable,
     ZipRefused,
@@ -201,8 +202,11 @@ class VersionLists:
             return False
         if not self._privacy.may_tell_peers(path):  # Its prefixes would reveal a part of it.
             parents = [parent for parent in parents if not self._privacy.may_tell_peers(parent)]
-        found = await gather({parent: partial(self._is_in_remote_module, parent, query, path) for parent in parents})
-        return any(found.values())
+        known = await gather({parent: partial(self._find_known_for, parent, query) for parent in parents})
+        for parent in parents:  # The innermost comes first, so that the search does not wait for another one's zip.
+            if await self._is_in_known_module(parent, known[parent], query, path):
+                return True
+        return False
 
     async def find_copy(self, import_path: str, query: str | None) -> str | None:
         """Return the path of the available module that provides `import_path` at `query`, or None."""
@@ -219,15 +223,15 @@ class VersionLists:
         """Return whether this machine or another has the version of `path` that `query` names, or any version."""
         if self._choose(path, query, (await self._find_known(path, ())).available) is not None:
             return True
-        wanted = None if query is None else self._wanted(path, _query_key(query))
-        known = await self._find_known(path, await self._remote_versions(path, wanted))
-        return self._choose(path, query, known.available) is not None
+        return self._choose(path, query, (await self._find_known_for(path, query)).available) is not None
 
-    async def _is_in_remote_module(self, parent: str, query: str | None, path: str) -> bool:
+    async def _find_known_for(self, path: str, query: str | None) -> _Known:
+        """Return the known versions, after asking other machines for the one that `query` names, or for all."""
+        wanted = None if query is None else self._wanted(path, _query_key(query))
+        return await self._find_known(path, await self._remote_versions(path, wanted))
+
+    async def _is_in_known_module(self, parent: str, known: _Known, query: str | None, path: str) -> bool:
         """Check the zip of `parent` that `go` downloads in the same search, so the node transfers nothing extra."""
-        wanted = None if query is None else self._wanted(parent, _query_key(query))
-        remote = await self._remote_versions(parent, wanted)
-        known = await self._find_known(parent, remote)
         version = self._choose(parent, query, known.versions) if known.available else None
         is_found = await self._has_directory(parent, version, path, cached_only=False)
         if is_found is None and version is not None and query is None:
@@ -241,12 +245,12 @@ class VersionLists:
             return None
         key = FileKey(ModuleVersion(parent, version), FileKind.ZIP)
         if (copy := await trio.to_thread.run_sync(self._local_files.signed_copy, key)) is not None:
-            result = self._ingester.from_store(copy)
-        else:
-            try:
-                result = await self._fetcher.get(key, cached_only=cached_only)
-            except FetchFailed:
-                return None
+            with suppress(StoreChanged):  # The request of `go` for this zip moves it into the store.
+                return await trio.to_thread.run_sync(_has_directory, self._ingester.from_store(copy), path)
+        try:
+            result = await self._fetcher.get(key, cached_only=cached_only)
+        except FetchFailed:
+            return None
         return await trio.to_thread.run_sync(_has_directory, result, path)
 
     async def explain_missing(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
@@ -499,6 +503,9 @@ class VersionLists:
         if not known.available or known.newest is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         if peer_versions is not None:
+            if await is_redundant_probe(path) and await self._newest_complete(path) != known.newest:
+                # `go` would wait for the missing zip, although it finds its package in a nested module.
+                raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
             self._newest_listed[path] = known.newest
         describe = self._format_list if query_key == _LIST else partial(self._latest_info, path)
         is_unreadable = bool(known.readable) and known.newest not in known.readable

@@ -261,11 +261,19 @@ class PeerFetcher:
             mesh.bans.ban(node)
 
     async def metadata_from_any_peer(self, key: FileKey) -> FetchResult:
-        """Request an `.info` or `.mod` file from any peer that has it or can fetch it. Raises SourceError."""
+        """Request an `.info` or `.mod` file from any peer that has it or can fetch it. Raises SourceError.
+
+        A build does not download `.info` files, so peers may have only the `.mod`. This then caches that instead, and
+        the caller can synthesize the `.info`.
+        """
         for mesh in self.directories(key.module.path):
             found = await mesh.lookups.metadata_from_anyone(key)
             if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
                 return result
+        if key.kind is FileKind.INFO:
+            mod = FileKey(key.module, FileKind.MOD)
+            if any([await mesh.lookups.locate(mod) for mesh in self.directories(key.module.path)]):
+                await self.metadata_from_any_peer(mod)
         raise Unavailable(PEERS, "no reachable peer has a verified copy")
 
     async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> FetchResult | None:

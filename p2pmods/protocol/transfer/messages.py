@@ -149,7 +149,7 @@ class MetadataFiles:
 
 @message(75)
 class GetVersions:
-    """Request: which versions of a module does the peer have, complete and verified? The response is Versions."""
+    """Request: for which versions of a module does the peer have a verified `.mod`? The response is Versions."""
 
     path: str = attrs.field(validator=at_most(MAX_PATH))
 
