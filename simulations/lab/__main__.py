@@ -26,6 +26,7 @@ from simulations.lab import (
     build_cache,
     idle,
     lan_overhead,
+    large_team,
     origin_failures,
     outage_drill,
     privacy_canary,
@@ -247,6 +248,14 @@ def _team_administration(options: argparse.Namespace, base: Path) -> int:
     return _in_office(options, base, team_administration.MIXED_CASES if options.older else team_administration.CASES)
 
 
+def _large_team(options: argparse.Namespace, base: Path) -> int:
+    with open_lab(options.machines, uplink_mbit=options.uplink) as lab:
+        checks = large_team.publish_and_download(lab, base, _go(), options.older)
+    print(_aligned(team_setup.table(checks)))
+    _write(options, [asdict(check) for check in checks])
+    return 0 if all(check.passed for check in checks) else 1
+
+
 def _outage(options: argparse.Namespace, base: Path) -> int:
     return _in_office(options, base, outage_drill.CASES)
 
@@ -351,6 +360,7 @@ _SCENARIOS: Final = {
     "admin": _team_administration,
     "outage": _outage,
     "day": _day,
+    "large": _large_team,
     "replication": _replication_cost,
     "server": _server,
     "sleeper": _suspend_resume,
