@@ -18,6 +18,7 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
 
     def __init__(self) -> None:
         self._now = self._measured_at = time.perf_counter()
+        self._has_worked = False  # whether a task has run since the last check for I/O
 
     def start_clock(self) -> None:
         trio.lowlevel.add_instrument(self)
@@ -26,9 +27,14 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
         return self._now + (time.perf_counter() - self._measured_at) * BUSY_RATE
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        return deadline - self.current_time()
+        # Poll before waiting. If I/O is ready already, a pause of the process must not count as a wait for it.
+        return 0 if self._has_worked else deadline - self.current_time()
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self._has_worked = True
 
     def before_io_wait(self, timeout: float) -> None:
+        self._has_worked = False
         self._now, self._measured_at = self.current_time(), time.perf_counter()
 
     def after_io_wait(self, timeout: float) -> None:
