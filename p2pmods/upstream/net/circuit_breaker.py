@@ -37,7 +37,7 @@ ONLINE_EVIDENCE_TTL: Final = 5.0  # seconds for which a host's response shows th
 TRIAL_TIMEOUT: Final = 10.0  # seconds after which a new attempt may start if the previous one never reports a result
 # Seconds that a fail-fast attempt gets for a host that is already in an outage. A host that is back usually needs
 # less, and a background probe notices one that needs more.
-RETRIAL_TIMEOUT: Final = 0.4
+RETRIAL_TIMEOUT: Final = 0.3
 # Seconds that it gets just after another host's outage has begun, so that one command does not wait in full for each.
 SHARED_OUTAGE_TIMEOUT: Final = 1.0
 ROUTE_PREFIX: Final = "route "
@@ -100,6 +100,11 @@ class HostReachability:
             return False
         others = [at for host, at in self._last_contact_at.items() if not (host in self._outages or _is_route(host))]
         return max(others, default=-math.inf) <= max(starts) - ONLINE_EVIDENCE_TTL
+
+    @property
+    def has_outage(self) -> bool:
+        """Whether any host or route is in an outage."""
+        return bool(self._outages)
 
     @property
     def is_untried(self) -> bool:

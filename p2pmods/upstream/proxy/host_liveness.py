@@ -123,12 +123,15 @@ class HostChecker:
         """
         key = ROUTE_PREFIX + route.name
         attempts = [Attempt(passed.wait, self._test_delay(key)), Attempt(partial(self._test_route, route))]
-        if not self._reachability.begin_attempt(key, now=trio.current_time()):
-            with suppress(ConnectTimeout):
-                await self._watchdog(self._reachability, key).watch(partial(race, attempts))
-                self._route_responded(key)
-                return
-        self._silent_routes[key] = route
+        try:
+            if not self._reachability.begin_attempt(key, now=trio.current_time()):
+                with suppress(ConnectTimeout):
+                    await self._watchdog(self._reachability, key).watch(partial(race, attempts))
+                    self._route_responded(key)
+                    return
+        finally:
+            if self._reachability.is_in_outage(key):  # The program may have ended first, so let a probe decide.
+                self._silent_routes[key] = route
         raise Unresponsive("version control", f"{printable(route.name)} does not respond")
 
     def _test_delay(self, host: str) -> float:

@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from p2pmods.concurrency.race import Attempt, race
-from p2pmods.concurrency.request_context import is_fail_fast
+from p2pmods.concurrency.request_context import fail_fast_timeout, is_fail_fast
 from p2pmods.concurrency.subprocesses import Completed, LimitExceeded, run_bounded
 from p2pmods.errors import MalformedData, UserError
 from p2pmods.gocmd.run_go import go_in_goroot
@@ -184,13 +184,22 @@ class VersionControl:
     async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, ClientEnvironment | None]]:
         check_path(path)
         client_env = client_env_for(path)
+        started = trio.current_time()
         if client_env is None:
             if self._go is None:
                 raise UpstreamUnavailable(SOURCE, _NO_GO)
             self._check_reachable(self._reachability, path)
             await self._run_checked(path, partial(self._host_guard.check, path))
-        async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
-            yield checkout, client_env
+        elif client_env.reachability.begin_attempt(path, now=started):
+            raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
+        try:
+            async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
+                yield checkout, client_env
+        except Unresponsive:
+            # Finding the route takes a run of `go`, which the command's other requests for this path can skip.
+            if client_env is not None and is_fail_fast():
+                client_env.reachability.mark_unresponsive(path, started=started, waited=fail_fast_timeout())
+            raise
 
     async def _go_list(self, path: str, query: str, *flags: str) -> dict[str, Any]:
         async with self._checkout(path) as (checkout, client_env):
@@ -302,7 +311,8 @@ class VersionControl:
         try:
             if self._host_checker is None or not is_fail_fast():
                 return await run()
-            return await race([Attempt(run, 0), Attempt(partial(routes.fail_if_unresponsive, self._host_checker))])
+            watch = partial(routes.fail_if_unresponsive, self._host_checker, is_outage=self._reachability.has_outage)
+            return await race([Attempt(run, 0), Attempt(watch)])
         except LimitExceeded as error:
             checkout.is_tainted = True  # Git leaves its lock files behind
             raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error

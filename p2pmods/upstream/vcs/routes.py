@@ -39,8 +39,9 @@ if TYPE_CHECKING:
     from p2pmods.upstream.net.connect_watchdog import ConnectWatchdog
     from p2pmods.upstream.proxy.host_liveness import HostChecker, Route
 
-# The bounds of the seconds between two looks at the processes. The interval grows while nothing changes.
-MIN_POLL_INTERVAL: Final = 0.03
+# Seconds between two looks at the processes. The interval grows while nothing changes.
+POLL_INTERVAL: Final = 0.2
+OUTAGE_POLL_INTERVAL: Final = 0.02
 MAX_POLL_INTERVAL: Final = 1.0
 CONFIG_TIMEOUT: Final = 2.0  # seconds for Git or SSH to print its configuration
 # SSH writes only its version until the host has sent its own. The key exchange that follows is larger than this.
@@ -98,9 +99,13 @@ class RouteFinder:
         """Record the process ID of `go`."""
         self._pid = pid
 
-    async def fail_if_unresponsive(self, checker: HostChecker) -> NoReturn:
-        """Watch the run until canceled, and raise Unresponsive if one of its routes does not respond."""
+    async def fail_if_unresponsive(self, checker: HostChecker, *, is_outage: bool) -> NoReturn:
+        """Watch the run until canceled, and raise Unresponsive if one of its routes does not respond.
+
+        With `is_outage`, look often from the start, because a route may already be known to be unresponsive.
+        """
         watched: dict[Route, trio.Event] = {}
+        previous: set[Route] = set()
         changed_at = trio.current_time()
         failures: list[Unresponsive] = []
 
@@ -113,11 +118,15 @@ class RouteFinder:
 
         async with trio.open_nursery() as nursery:
             while not failures:
-                await trio.sleep(min(MIN_POLL_INTERVAL + (trio.current_time() - changed_at) / 4, MAX_POLL_INTERVAL))
+                interval = OUTAGE_POLL_INTERVAL if is_outage or watched else POLL_INTERVAL
+                await trio.sleep(min(interval + (trio.current_time() - changed_at) / 4, MAX_POLL_INTERVAL))
                 pending = await trio.to_thread.run_sync(self._pending, abandon_on_cancel=True)
                 if pending is None:
                     continue
-                for route in pending.symmetric_difference(watched):
+                # A process has no socket between two steps of connecting, so a route must be absent twice.
+                recent = pending | previous
+                previous = pending
+                for route in recent.symmetric_difference(watched):
                     changed_at = trio.current_time()
                     if route in watched:
                         watched.pop(route).set()

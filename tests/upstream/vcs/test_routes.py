@@ -119,6 +119,9 @@ async def test_outage_is_remembered_for_the_route_until_a_probe_gets_a_reply(tmp
         async with open_vcs(tmp_path) as (vcs, client):
             with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive):
                 await vcs.versions(LIB)
+            with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive):
+                await vcs.query(LIB, "main")
+            assert vcs.runs == 1
             (route,) = client.authorities
             assert client.reachability.next_to_probe(client.authorities, now=trio.current_time()) == route
             with client_waits(client_env=other_route), fail_fast():
