@@ -87,8 +87,9 @@ def local_sources(search: Search) -> SourceTable:
 def team_sources(search: Search) -> SourceTable:
     """Yield the sources of a private module that a team shares."""
     yield _source(search.running_search)
-    yield _source(search.teammates)
-    yield _source(search.bucket)
+    head_start = search.teammates_head_start()
+    yield _source(search.teammates, head_start=head_start)
+    yield _source(search.bucket, head_start=head_start)
     yield _source(search.origin, is_fail_fast=True)
     yield _source(search.team_copies)
     yield _source(search.bucket_as_last_resort)

@@ -194,6 +194,13 @@ class Search:
 
     # Sources of a private module that a team shares
 
+    def teammates_head_start(self) -> float:
+        """Return how long `teammates` runs alone. A build does not wait for a VPN if the origin is faster."""
+        assert self._sources.peers is not None
+        mesh = self._sources.peers.private_modules.mesh_for(self._key.module.path)
+        may_be_slow = self._is_zip and mesh is not None and any(map(mesh.policy.is_over_vpn, mesh.links.linked()))
+        return self.limits.vpn_head_start if may_be_slow and has_waiting_client() else math.inf
+
     async def teammates(self) -> FetchResult | None:
         """Return the file from a teammate, identified by its go.sum hash or by a signed manifest."""
         assert self._sources.peers is not None
@@ -211,6 +218,8 @@ class Search:
                 found = synthesized_info(key) if has_mod else None
         except Refused as error:
             found, self._refusal = None, error
+            if self._upstream_error is not None:  # `origin` ran in parallel, and failed too early to report it.
+                raise
         return found
 
     async def origin(self) -> FetchResult:

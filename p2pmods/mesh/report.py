@@ -105,11 +105,17 @@ def swarm_report(name: str, mesh: Mesh | None, *, is_team: bool, patterns: str) 
             }
             for node in nodes
         ],
-        "address": mesh.address,
+        "address": _own_address(mesh),
         "role": _role(mesh),
         "crowded": mesh.roles.machine.view.is_crowded,
         "unreached": _unreached(mesh),
     }
+
+
+def _own_address(mesh: Mesh) -> str:
+    """Return the tunnel's address if that is where a teammate has reached this node, or else the best one."""
+    reached = [end for end in mesh.records.record.record.endpoints[:1] if end in mesh.local_addresses.tunnels]
+    return str(reached[0]) if reached and not mesh.policy.is_public else mesh.address
 
 
 def _host(mesh: Mesh, node: str) -> str | None:
@@ -121,9 +127,12 @@ def _role(mesh: Mesh) -> str:
 
 
 def _unreached(mesh: Mesh) -> list[UnreachedPeer]:
+    """Return the failing addresses, except those of peers that are online at another, such as a tunnel's."""
+    online = {str(endpoint) for node in mesh.links.linked() for endpoint in mesh.records.addresses(node)}
     return [
         {"address": str(at), "reason": reason, "code": Code.OTHER_SECRET if isinstance(reason, OtherSecret) else ""}
         for at, reason in mesh.unreachable_addresses
+        if str(at) not in online
     ]
 
 

@@ -16,14 +16,18 @@ import trio
 from p2pmods.cli.report.mesh import peers_text, teammates_text
 from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.config.values import Address, parse_address
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh import upload_policy
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import LinkStatus
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.records import PAUSED
 from p2pmods.testing.upstream_faults import status
 from tests.mesh.samples import interface
+from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
 from tests.polling import wait_until
 from tests.projects.samples import add_project, make_quick
 from tests.replication import test_team as replication
@@ -127,6 +131,30 @@ async def test_provider_that_proves_to_be_behind_a_vpn_is_dropped(world, cluster
     assert await download(world, bob) == "upstream"
 
 
+@pytest.mark.limits(
+    search=SearchLimits(vpn_head_start=0.01), mesh=MeshLimits(slow_peer=SlowPeerLimits(max_stall=3600))
+)
+@pytest.mark.parametrize("is_origin_up", [True, False])
+async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world, cluster, is_origin_up):
+    world.publish(LIB, recorded=False)
+    ann = await replication.start(cluster, "ann")
+    bob = await replication.start(cluster, "bob", ann)
+    assert await fetch_statuses(ann) == {200}
+    await send_home(ann)
+    await wait_until(lambda: team_mesh(bob, TEAM.name).policy.is_over_vpn(ann.node_id))
+    asked_before = world.asked(".zip")
+
+    async def acquire(_count):
+        await (trio.sleep_forever() if is_origin_up else wait_until(lambda: world.asked(".zip") > asked_before))
+
+    team_mesh(ann, TEAM.name).sender.vpn_rate_limiter.acquire = acquire
+    if not is_origin_up:
+        world.upstream.fault(".zip", status(404))
+    response = await bob.file(LIB, "zip")
+    assert response.content == world.zips[LIB]
+    assert response.headers["P2pmods-Source"] == ("upstream" if is_origin_up else "peer")
+
+
 async def test_explicit_upload_limit_replaces_the_rate_for_vpns(cluster):
     ann, bob = await start_linked(cluster, "ann", "bob", upload_limit="80Mbit")
     await send_home(ann, bob)
@@ -153,7 +181,7 @@ async def test_projects_are_copied_over_a_vpn_in_both_directions(world, cluster)
     ann = await replication.start(cluster, "ann")
     bob = await replication.start(cluster, "bob", ann)
     await send_home(ann)
-    await wait_until(lambda: team_mesh(bob, replication.TEAM.name).policy.is_over_vpn(ann.node_id))
+    await wait_until(lambda: team_mesh(bob, TEAM.name).policy.is_over_vpn(ann.node_id))
     await add_project(world, ann, WIDGET)
     await add_project(world, bob, GADGET, name="other")
     for node in (ann, bob):
@@ -228,6 +256,19 @@ async def test_invites_carry_the_tunnels_on_which_the_node_listens(cluster, inte
     mesh.local_addresses = select_addresses(interfaces, listen, mesh.sockets.port)
     assert [peer.host for peer in parse_invite(await invite(ann)).peers] == expected
     assert [peer.host for peer in ann.node.swarms.invite_for("office").peers[:3]] == expected
+
+
+async def test_reports_show_the_address_at_which_a_teammate_at_home_is_reached(cluster, monkeypatch):
+    ann, bob = await start_linked(cluster, "ann", "bob")
+    mesh = ann.node.mesh
+    mesh.local_addresses = replace(
+        mesh.local_addresses, announced=("192.168.3.2",), tunnels=mesh.local_addresses.endpoints
+    )
+    failing = ((parse_address(bob.peer), "no route"), (Address("192.168.3.9", 1), "no route"))
+    monkeypatch.setattr(type(mesh), "unreachable_addresses", failing)
+    [swarm] = (await ann.status())["swarms"]
+    assert swarm["address"] == str(mesh.local_addresses.tunnels[0])
+    assert [entry["address"] for entry in swarm["unreached"]] == ["192.168.3.9:1"]
 
 
 async def test_link_through_a_tunnel_does_not_replace_one_on_the_lan(cluster):
