@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,7 @@ from p2pmods.projects import registry
 from p2pmods.projects.limits import ProjectLimits
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.limits import UpstreamLimits
+from tests.projects.samples import write_files
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -219,8 +221,10 @@ async def test_the_settings_are_shown_without_their_secrets(world: World) -> Non
 
 
 def session(directory: Path, *modules: ModuleVersion) -> dict[str, Any]:
-    """Return the session request that `p2pmods run` sends from this directory."""
+    """Write a project, and return the session request that `p2pmods run` sends from its directory."""
     sums = "".join(f"{m.path} {m.version} {HASH}\n{m.path} {m.version}/go.mod {HASH}\n" for m in modules)
+    requires = "".join(f"require {m.path} {m.version}\n" for m in modules)
+    write_files(directory, {"go.mod": f"module example.com/main\ngo 1.21\n{requires}", "go.sum": sums})
     return {"go_sum": sums, "project": str(directory), "selected": list(map(str, modules))}
 
 
@@ -239,9 +243,9 @@ async def test_project_has_nothing_missing_once_its_files_are_cached(world: Worl
         assert (await node.control("GET", "projects"))["projects"][0]["missing"] == 0
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"][0]["missing"] == 0
-        await node.control("POST", "sessions", session(Path("x" * 5000), WIDGET))
-        shop.rmdir()
-        assert (await node.control("GET", "projects"))["projects"] == []
+        await node.control("POST", "sessions", session(shop, WIDGET) | {"project": "x" * 5000})
+        shutil.rmtree(shop)
+        assert all(entry["problem"] for entry in (await node.control("GET", "projects"))["projects"])
 
 
 async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:

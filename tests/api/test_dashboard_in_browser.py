@@ -26,6 +26,7 @@ from tests.api import test_go_sessions as plain
 from tests.api.test_dashboard import session
 from tests.mesh.test_private_swarms import OFFICE
 from tests.privacy import FixedPrivacy
+from tests.projects.samples import write_files
 from tests.world import WIDGET, open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -215,18 +216,21 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
     peer = {**quiet_peer("a" * 52, HOSTILE), "address": HOSTILE, "receiving": HOSTILE}
     monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: [peer])
     project = tmp_path / HOSTILE.replace("/", "")
-    project.mkdir()
+    hashes = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
+    go_mod = f"module example.com/main\ngo 1.21\nrequire {WIDGET.path} {WIDGET.version}\n"
+    write_files(project, {"go.mod": go_mod, "go.sum": hashes, "broken/go.mod": "require ("})
     async with world.node() as node:
         source = Source(SourceKind.UPSTREAM, HOSTILE, 1.0)
         node.node.store.refuse(FileKey(WIDGET, FileKind.ZIP), source, HOSTILE)
         node.node.store.raise_alarm(f"other:{HOSTILE}", HOSTILE)
-        hashes = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
-        await node.control("POST", "sessions", {"go_sum": hashes, "project": str(project), "selected": [str(WIDGET)]})
+        for directory in (project, project / "broken"):
+            await node.control("POST", "sessions", {"go_sum": hashes, "project": str(directory)})
         await open_page(page, node)
         page.run("for (const one of document.querySelectorAll('main > details')) one.open = true")
         for selector in ("#machines", "#projects", "#peers", "#refused"):
             await in_thread(page.wait_text, SHOWN, selector)
         await in_thread(page.wait_text, "gnp.exe", "#alarms")
+        assert "unterminated block" in page.text("#projects")
         assert page.run("return document.querySelectorAll('main img').length") == 0
         assert "pwned" not in page.driver.title
         assert not {"\x1b", "\u202e"} & set(page.run("return document.documentElement.outerHTML"))

@@ -25,6 +25,7 @@ from tests.bucket.test_private_modules import node as bucket_node
 from tests.bucket.test_uploads import download
 from tests.cli.runner import CommandResult, p2pmods_in_process
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.projects.samples import add_project
 from tests.world import Client, World, open_cluster, wait_met
 
 if TYPE_CHECKING:
@@ -310,8 +311,7 @@ async def test_verify_and_the_dashboard_see_pinned_files(world: World) -> None:
     machine, [module] = Machine(world), rows("pinned", kinds=["allowed"])
     async with AsyncExitStack() as stack:
         node = await machine.start(stack)
-        session = {"go_sum": go_sum(world, module), "project": str(world.directory), "selected": [str(module)]}
-        await node.control("POST", "sessions", session)
+        await add_project(world, node, module)
         assert (await verify(modules=[str(module)]), await missing()) == ((2, []), [])
         [file] = (file for file in node.node.store.pinned.files_for(module) if file.key.kind is FileKind.ZIP)
         file.path.chmod(0o600)
