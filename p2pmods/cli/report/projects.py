@@ -30,8 +30,13 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
     is_missing = any(item["missing"] > item.get("refused", 0) + item.get("direct", 0) for item in readable)
     direct_advice = direct_files_advice() * any(item.get("direct") for item in readable)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
+    start_advice = f"`go` gets these modules only from a running node; start it with `{suggest('start')}`"
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
-    return [*lines, *(["", *notes] if notes else []), *hint_lines(advice, direct_advice)]
+    return [
+        *lines,
+        *(["", *notes] if notes else []),
+        *hint_lines(advice, direct_advice, start_advice * (not is_running)),
+    ]
 
 
 def direct_files_advice() -> str:
@@ -45,7 +50,7 @@ def direct_files_advice() -> str:
 
 def _readiness(project: ProjectReport) -> str:
     if project.get("exists") is False:
-        return "directory not found"
+        return "go.mod not found"
     if problem := project.get("problem"):
         return f"unknown: {printable(problem.replace(project['directory'] + os.sep, ''), 300)}"
     if refusal := project.get("refusal"):

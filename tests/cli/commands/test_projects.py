@@ -38,6 +38,7 @@ async def test_the_list_is_edited_while_the_node_is_stopped(home):
         assert "2 files missing" in (await world.p2pmods("projects")).out
         assert (await world.p2pmods("get", ".", cwd=project)).status == 0
     assert "1 of 1 project can build offline" in (await world.p2pmods("status")).out
+    assert "only from a running node" in (await world.p2pmods("projects")).out
     assert str(project) in (await world.p2pmods("why", str(GREET))).out
     assert (await world.p2pmods("projects", "remove", cwd=project)).status == 0
     assert (await world.p2pmods("check", cwd=project)).status == 0
