@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+import trio
 
 from p2pmods.api.module_proxy_responses import (
     failure_response,
@@ -19,7 +22,7 @@ from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unav
 from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.fetch.probe_failure_filter import may_be_probe
 from p2pmods.fetch.version_lists import list_name, query_name
-from p2pmods.gomod.module import FileKind
+from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.httpd.message import prerender
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import Pin, SourceKind
@@ -33,11 +36,13 @@ if TYPE_CHECKING:
     from p2pmods.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.version_lists import VersionLists, VersionResponse
-    from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Response
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.projects.sessions import Access, Session
+    from p2pmods.projects.used_files import UsedFiles
     from p2pmods.store.store import Store
+
+GO_MOD_TIMEOUT: Final = 1.0  # seconds for which a response waits for a go.mod that was not requested
 
 
 class ModuleProxyApi:
@@ -58,6 +63,7 @@ class ModuleProxyApi:
         *,
         needs_proof: Callable[[FileKey], bool],
         privacy: Privacy,
+        used_files: UsedFiles,
     ) -> None:
         self._store = store
         self._fetcher = fetcher
@@ -69,6 +75,7 @@ class ModuleProxyApi:
         self._prefetcher = prefetcher
         self._needs_proof = needs_proof
         self._privacy = privacy
+        self._used_files = used_files
         self._pin_log = FailureLog("failed to record go.sum pin")
         self._response_cache = ResponseCache(lambda: store.generation)
 
@@ -85,7 +92,7 @@ class ModuleProxyApi:
         if session is not None and not session.accept(cached.result):
             return None
         self._store.count_served(SourceKind.STORE, cached.result.size)
-        self._count_saving(cached.result, session)
+        self._record_use(cached.result, access)
         self._audit(cached.result, access)
         return unshared_bytes(cached.data) if access.is_remote and access.token_name else cached.data
 
@@ -182,6 +189,7 @@ class ModuleProxyApi:
         match route:
             case FileRoute(key):
                 result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
+                await self._add_go_mod(result, access)
                 try:
                     response = self._file_response(result, target)
                 except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
@@ -191,7 +199,7 @@ class ModuleProxyApi:
                 self._record_served(result, access.session, client, pinned=pinned)
                 self._audit(result, access)
                 if not cached_only:
-                    self._count_saving(result, access.session)
+                    self._record_use(result, access)
                 return response
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)
@@ -257,7 +265,22 @@ class ModuleProxyApi:
         if not access.is_public_only and (is_unverified or not self._privacy.counts_as_public(key.module.path)):
             self._store.audit.token_used("served", key, access.token_name)
 
-    def _count_saving(self, result: FetchResult, session: Session | None) -> None:
+    async def _add_go_mod(self, result: FetchResult, access: Access) -> None:
+        """After downloading the `.info` file of a team's private module, record its go.mod as used too.
+
+        Teammates can copy only the go.mod, which `go list -m all` does not request, and which the node may not get
+        from a Git host in the background. Version control has just produced it anyway.
+        """
+        module = result.key.module
+        is_new_info = result.key.kind is FileKind.INFO and result.source in (SourceKind.VCS, SourceKind.UPSTREAM)
+        if is_new_info and self._privacy.owner(module.path) is not None and self._used_files.is_recording:
+            with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):
+                self._used_files.record_file(access.session, await self._fetcher.get(FileKey(module, FileKind.MOD)))
+
+    def _record_use(self, result: FetchResult, access: Access) -> None:
+        session = access.session
+        if access.is_container or not access.is_remote:
+            self._used_files.record_file(session, result)
         in_advance = session is not None and session.is_in_advance
         self._store.savings.count_file(result.key, result.source, result.size, result.delta, in_advance=in_advance)
 

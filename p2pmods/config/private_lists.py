@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, parse_go_patterns
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
 # the settings, and also the field names of PrivateLists
 KEYS: Final = ("private", "no_proxy", "no_sumdb")
@@ -76,3 +76,18 @@ def go_env_problems(values: Mapping[str, str]) -> Iterator[str]:
         problem = go_pattern_problem(name, text)
         if problem is not None:
             yield problem
+
+
+def without_goproxy(private: Iterable[PrivateLists]) -> tuple[PrivateLists, ...]:
+    """Return the lists in the form in which they may outlive their command."""
+    return tuple(replace(lists, goproxy="") for lists in private)
+
+
+def encode_lists(private: Iterable[PrivateLists]) -> list[Any]:
+    """Return a command's lists as JSON."""
+    return [[lists.to_json(), lists.is_explicit] for lists in private]
+
+
+def decode_lists(saved: Any) -> tuple[PrivateLists, ...]:
+    """Decode a result of `encode_lists`."""
+    return tuple(replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in saved)

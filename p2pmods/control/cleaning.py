@@ -17,7 +17,6 @@ from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.maintenance.disk_limit import evictable_zips
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.replication.team import read_catalogs
-from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.blocked_versions import Availability
 from p2pmods.upstream.errors import PolicyRefusal
@@ -43,8 +42,8 @@ PROBE_TIMEOUT: Final = 10.0  # seconds
 def clean(commands: StoreCommands, teams: Iterable[PrivateSwarm]) -> CleanReport:
     """Evict zips and return `clean --json`. Call it in a trio worker thread. Raises StoreError."""
     store, projects = commands.store, commands.projects.projects
-    own = {need.name for project in projects.all() for need in project.needs(projects.platforms)}
-    announced = _needed_by_teammates(store.data, teams)
+    own = {need.name for project in projects.all() for need in (*project.needs(projects.platforms), *project.rest)}
+    announced = _needed_by_teams(store.data, teams)
     uploads = store.bucket_queue.zips() if commands.writes_to_bucket else {}
     report = empty_report()
     unneeded = []
@@ -112,14 +111,12 @@ def _none() -> TrafficReport:
     return {"files": 0, "bytes": 0}
 
 
-def _needed_by_teammates(data: Path, teams: Iterable[PrivateSwarm]) -> set[str]:
-    """Return the names of the files that teammates have announced, whether or not others have copies too."""
-    names, this_node = set[str](), saved_node_id(data)
+def _needed_by_teams(data: Path, teams: Iterable[PrivateSwarm]) -> set[str]:
+    """Return the names of the files that any member has announced, whether or not others have copies too."""
+    names = set[str]()
     for team in teams:
-        catalogs = read_catalogs(data, Swarm(team.name, team.secret))
-        for node, catalog in catalogs.members.items():
-            for summary in catalog.announcement.sets if node != this_node else ():
-                names.update(need.name for need in catalogs.sets[summary.digest].needs)
+        for item in read_catalogs(data, Swarm(team.name, team.secret)).sets.values():
+            names.update(need.name for need in item.needs)
     return names
 
 

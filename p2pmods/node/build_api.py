@@ -175,6 +175,7 @@ def _build_module_proxy(
         fetch.prefetcher,
         needs_proof=ingest.prover.needs_proof,
         privacy=core.privacy,
+        used_files=fetch.used_files,
     )
 
 

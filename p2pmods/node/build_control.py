@@ -52,6 +52,7 @@ def build_control(
         core.sessions,
         core.privacy,
         fetch.projects,
+        fetch.used_files,
         config,
         context.environ,
         context.background,

@@ -24,6 +24,7 @@ from p2pmods.fetch.withdrawals import Withdrawals
 from p2pmods.projects.follower import Follower
 from p2pmods.projects.registry import Projects
 from p2pmods.projects.reports import ProjectReports
+from p2pmods.projects.used_files import UsedFiles
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,6 +49,7 @@ class FetchParts:
     local_files: LocalFiles
     failures: RecentFailures
     projects: Projects
+    used_files: UsedFiles
     project_reports: ProjectReports
     policy_check: PolicyCheck
     withdrawals: Withdrawals
@@ -139,6 +141,7 @@ def build_fetch(
         local_files=local_files,
         failures=failures,
         projects=projects,
+        used_files=UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects),
         project_reports=ProjectReports(
             projects, Follower(projects, context.environ, limits.projects), store, local_files
         ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -11,7 +12,7 @@ import trio
 from p2pmods.config.values import Replicate
 from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.store.datadir.seed_progress import SeedFile
-from p2pmods.store.eviction_and_withdrawal import Demand
+from p2pmods.store.eviction_and_withdrawal import LAPTOP_SHARE, TEAM_WATER, Demand
 from p2pmods.team.roster import has_catalogs
 
 if TYPE_CHECKING:
@@ -108,7 +109,12 @@ def _add_keeper(
     upstream: UpstreamParts,
     fetch: FetchParts,
 ) -> None:
+    from p2pmods.replication.extras import Extras
     from p2pmods.replication.keeper import Keeper
+
+    def budget(demand: Demand) -> float:
+        for_others = {} if parts.replicator is None else parts.replicator.plan.for_others
+        return _disk_budget(context) - sum(size for level, size in for_others.items() if level > demand)
 
     def sources() -> frozenset[str]:
         teams = [mesh for mesh in core.swarms.meshes() if not mesh.policy.is_public]
@@ -123,6 +129,8 @@ def _add_keeper(
         fetch.prefetcher,
         None if fetch.peers is None else fetch.peers.private_modules,
         gate,
+        extras=Extras(fetch.projects, fetch.used_files, core.privacy),
+        budget=budget,
         privacy=core.privacy,
         sources=sources,
         limits=limits,
@@ -143,6 +151,7 @@ def _add_replicator(
     fetch: FetchParts,
 ) -> None:
     from p2pmods.replication.exchange import Exchange
+    from p2pmods.replication.extras import Extras
     from p2pmods.replication.plan import Planner, Role
     from p2pmods.replication.replicator import Replicator
 
@@ -153,18 +162,28 @@ def _add_replicator(
         return Role(announces=is_agreed, keeps=is_agreed or (config.seed and config.replicate is None))
 
     exchange = Exchange(config.data, core.swarms.meshes, limits)
-    disk_limit = partial(limit_in_bytes, config.disk_limit, config.data)
+    extras = Extras(fetch.projects, fetch.used_files, core.privacy)
+    budget = partial(_disk_budget, context)
     planner = Planner(
-        fetch.projects, reports.inventory, context.store, sumdb.client, core.privacy, disk_limit, config.seed
+        fetch.projects, extras, reports.inventory, context.store, sumdb.client, core.privacy, budget, config.seed
     )
     replicator = parts.replicator = Replicator(
         exchange, planner, copier, gate, role=role, key=lambda: core.key.private, limits=limits
     )
-    reports.copies, reports.team_use = lambda: replicator.plan.copies, replicator.team_use
+    fetch.used_files.is_wanted = lambda: bool(_agreed_teams(context, core))
+    reports.copies = lambda project, is_ready: replicator.plan.copies_of(project, is_ready)
+    reports.team_use = replicator.team_use
     reports.announced = replicator.announced
     parts.services.append(exchange.serve)
-    parts.tasks |= {"the exchange of projects": exchange.run}
+    parts.tasks |= {"the exchange of projects": exchange.run, "recording used modules": fetch.used_files.run}
     parts.tasks |= {"announcing projects": replicator.announce, "copying projects": replicator.copy}
+
+
+def _disk_budget(context: NodeContext) -> float:
+    """Return the bytes that the files of this machine and of its teammates may take."""
+    config = context.config
+    limit = limit_in_bytes(config.disk_limit, config.data)
+    return math.inf if limit is None else limit * (TEAM_WATER if config.seed else LAPTOP_SHARE)
 
 
 def _agreed_teams(context: NodeContext, core: CoreParts) -> list[str]:
@@ -191,7 +210,8 @@ def _report(parts: ReplicationParts, keeper: Keeper, context: NodeContext, core:
 def _demand(projects: Projects, parts: ReplicationParts) -> Mapping[str, Demand]:
     """Return who needs each file, by its name. Blocks."""
     own = {need.name: Demand.OWN for project in projects.all() for need in project.needs(projects.platforms)}
-    return {**({} if parts.replicator is None else parts.replicator.plan.demand), **own}
+    rest = {need.name: Demand.REPOSITORY for project in projects.all() for need in project.rest}
+    return {**rest, **({} if parts.replicator is None else parts.replicator.plan.demand), **own}
 
 
 def watch_builds(parts: ReplicationParts, context: NodeContext, fetch: FetchParts, watcher: BuildWatcher) -> None:

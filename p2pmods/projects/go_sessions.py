@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from p2pmods.projects.limits import SessionLimits
     from p2pmods.projects.registry import Projects
     from p2pmods.projects.sessions import SessionRegistry
+    from p2pmods.projects.used_files import UsedFiles
     from p2pmods.reports.build_cache import CommandPackagesSection
     from p2pmods.reports.sessions import CommandReport, ProviderCounts
 
@@ -116,6 +117,7 @@ class GoSessions:
         registry: SessionRegistry,
         privacy: Privacy,
         projects: Projects,
+        used_files: UsedFiles,
         config: Config,
         environ: Mapping[str, str],
         nursery: Tasks,
@@ -126,6 +128,7 @@ class GoSessions:
         self._registry = registry
         self._privacy = privacy
         self._projects = projects
+        self._used_files = used_files
         self._config = config
         self._scratch = config.data / "tmp", config.data.resolve() / "tmp"
         self._environ = environ
@@ -170,12 +173,12 @@ class GoSessions:
         assert endpoints is not None
         client = self._clients.get(endpoints)
         if client is None or client.token_access is not token_access:
-            provisional_stats = SessionStats()
-            access = replace(token_access, session=Session(provisional_stats), is_provisional=True)
+            provisional = Session()
+            access = replace(token_access, session=provisional, is_provisional=True)
             client = self._clients[endpoints] = Client(
                 token_access, access, trio.current_time() + self._limits.identify_grace
             )
-            self._nursery.start_soon(self._identify_client, endpoints, client, provisional_stats)
+            self._nursery.start_soon(self._identify_client, endpoints, client, provisional)
         with trio.move_on_at(client.grace_deadline):
             await client.identified.wait()
         if not client.identified.is_set() and (token_access.session is not None or not is_same_for_all()):
@@ -192,9 +195,7 @@ class GoSessions:
             access = client.access
         return access.session is not None and access.session.falls_back
 
-    async def _identify_client(
-        self, endpoints: SocketEndpoints, client: Client, provisional_stats: SessionStats
-    ) -> None:
+    async def _identify_client(self, endpoints: SocketEndpoints, client: Client, provisional: Session) -> None:
         session, run_session = None, client.token_access.session
         try:
             with trio.move_on_after(self._limits.identify_timeout):
@@ -207,7 +208,9 @@ class GoSessions:
                     session = self._sessions.get(key) or await self._opening.get(key, open_session)
         finally:
             if session is not None:
-                provisional_stats.merge_into(session.stats)
+                provisional.stats.merge_into(session.stats)
+                provisional.directory = session.directory
+                provisional.private = session.private
             client.access = replace(client.token_access, session=session or run_session)
             client.identified.set()
 
@@ -230,6 +233,8 @@ class GoSessions:
         self._record_command(process, session, command, editor)
         targets = command.targets if command.name in ("get", "install", "run") else ()
         session.stats.record_targets(targets)
+        if command.name != "get":
+            self._used_files.record_tools(session, targets)
         plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
         plan.downloads_all = command.name == "mod download"
         session.prefetch_plan = None if session.is_offline else plan
@@ -281,7 +286,7 @@ class GoSessions:
         command = read_go_command(process, parent_environ)
         if command is None or self._is_own_command(command):
             return None
-        session = Session(is_running=partial(is_alive, process))
+        session = Session(is_running=partial(is_alive, process), directory=os.path.realpath(command.directory))
         settings = dict(command.settings)
         if run_session is not None:
             session.stats.parent, session.is_offline, session.reports_failures = (

@@ -6,6 +6,7 @@ import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -29,6 +30,7 @@ class Inventory:
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self.pinned_size = store.pinned.size
         self._lock = threading.Lock()
         self._verified: dict[str, KeptFile | None] = {}  # by name, for every file that has been looked up
         self._stale: set[str] = set()
@@ -55,6 +57,11 @@ class Inventory:
             self._refresh({need.name for need in needs})
             found = {need: self._verified[need.name] for need in needs}
         return {need: file for need, known in found.items() if (file := known or self._find_by_hash(need))}
+
+    def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
+        """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
+        rows = filter(None, (self._store.file_rows.get(need.key) for need in needs if need.is_zip))
+        return sum(row.size for row in rows if row.source.at > at and row.source.kind is not SourceKind.MODULE_CACHE)
 
     def trim(self, needed: int) -> None:
         """Empty the cache if it has far more than the `needed` number of files and their `.info` files."""

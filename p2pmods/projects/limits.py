@@ -46,6 +46,7 @@ class ProjectLimits:
     poll_interval: float = 5.0  # between checks, which touch only memory, of whether there is anything to replicate
     quiet_duration: float = 2.0  # without a request from `go`, after which its downloads count as over
     max_own_in_flight: int = 16  # files of this machine's projects that are downloaded at once
+    max_daily_repository_bytes: int = 1 << 30  # downloads for other branches, releases and modules, in 24 hours
     max_copies_in_flight: int = 4  # module versions that are copied for teammates at once
     max_missing_delay: float = 6 * 3600.0  # between attempts to download a file that no source has
     exchange_timeout: float = 60.0  # for downloading the changed catalogs from one teammate

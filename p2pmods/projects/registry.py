@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import structlog
 
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import UserError
 from p2pmods.gocmd.build_mode import BuildMode
@@ -27,7 +27,7 @@ from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.projects.required_files import listed_files
 from p2pmods.protocol.replication.needs import (
-    MAX_LINE,
+    MAX_NAME,
     MAX_NEEDS,
     Need,
     decode_numbers,
@@ -49,7 +49,6 @@ MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_MODES: Final = 16  # ways of building one project that are remembered
 UNREAD: Final = "it has not been read yet"
 _ID_SIZE: Final = 8  # bytes
-_MAX_NAME: Final = MAX_LINE - 70  # characters; this leaves room for a size and a hash
 _SAVE_INTERVAL: Final = 3600.0  # seconds for which a newer time of use is no reason to write the file
 _EXTRACTED_MODULE: Final = re.compile(r".+@v[0-9].*")
 _NEED_LISTS: Final = ("listed", "build", "fetched")
@@ -69,9 +68,9 @@ class Needs(NamedTuple):
         if len(sums.hashes) >= MAX_NEEDS:
             raise UserError(f"the project is too large: its go.sum has more than {MAX_NEEDS - 1:,} lines")
         listed = {key: Need(str(key), sums.h1(key) or "") for key in listed_files(sums)}
-        listed = {key: need for key, need in listed.items() if h1_digest(need.h1) and len(need.name) < _MAX_NAME}
+        listed = {key: need for key, need in listed.items() if h1_digest(need.h1) and len(need.name) < MAX_NAME}
         used = dict.fromkeys(FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP))
-        extra = () if toolchain is None or len(str(toolchain)) >= _MAX_NAME else (Need(str(toolchain)),)
+        extra = () if toolchain is None or len(str(toolchain)) >= MAX_NAME else (Need(str(toolchain)),)
         return cls((*listed.values(), *extra), (*(listed[key] for key in used if key in listed), *extra))
 
     def union(self, other: Needs) -> Needs:
@@ -287,7 +286,7 @@ class Projects:
         *,
         must_save: bool = False,
     ) -> None:
-        settings = replace(settings, private=tuple(replace(lists, goproxy="") for lists in settings.private))
+        settings = replace(settings, private=without_goproxy(settings.private))
         old, now = self._projects.get(project.directory), self._clock()
         modes = self._with_mode(project.modes, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
         if needs is not None and len(modes) > 1:  # The command knows only its own.
@@ -377,7 +376,7 @@ def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, 
             "id": project.id.hex(),
             "added": project.is_added,
             "local": project.is_local,
-            "private": [[lists.to_json(), lists.is_explicit] for lists in project.settings.private],
+            "private": encode_lists(project.settings.private),
             "toolchain": project.settings.toolchain,
             **{name: encode_numbers(getattr(project, name), numbers) for name in _NEED_LISTS},
             "modes": [mode.to_json() for mode in project.modes],
@@ -408,13 +407,12 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
     rests = [decode_numbers(text, needs) for text in saved.get("rests", ())]
 
     def parse_project(item: Any) -> KnownProject:
-        private = (replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in item["private"])
         listed, build, fetched = (decode_numbers(item[name], needs) for name in _NEED_LISTS)
         plain = BuildMode(toolchain=str(item["toolchain"]), at=float(item["at"]))
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
-            BuildSettings(tuple(private), str(item["toolchain"])),
+            BuildSettings(decode_lists(item["private"]), str(item["toolchain"])),
             listed,
             build,
             fetched,
@@ -434,5 +432,5 @@ def _parse_first_format(item: Any) -> KnownProject:
     """Decode a project of data format 1, which has the files of its last build or only its zips, without hashes."""
     names = [f"{path}@{version}.{kind}" for path, version, kind in item["needs"]]
     names += [f"{module}.zip" for module in (item.get("zips") or "").split()]
-    build = tuple(parse_need(f"{name} 0 ") for name in names if len(name) < _MAX_NAME)
+    build = tuple(parse_need(f"{name} 0 ") for name in names if len(name) < MAX_NAME)
     return KnownProject(str(item["directory"]), float(item["at"]), build=build, modes=(BuildMode(),))

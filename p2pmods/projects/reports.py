@@ -31,14 +31,15 @@ MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one projec
 class ProjectReports:
     """The reports on `projects`, with or without a running node. All methods block and raise StoreError.
 
-    A node that replicates sets the attributes that describe its team. The result of `copies` is keyed by directory.
+    A node that replicates sets the attributes that describe its team. `copies` also takes whether the project is
+    ready on this machine.
     """
 
     def __init__(self, projects: Projects, follower: Follower, store: Store, local_files: LocalFiles) -> None:
         self.projects = projects
         self.follower = follower
         self.inventory = Inventory(store)
-        self.copies: Callable[[], Mapping[str, CopiesReport]] = dict
+        self.copies: Callable[[KnownProject, bool], CopiesReport | None] = lambda _project, _is_ready: None
         self.replication: Callable[[], ReplicationReport | None] = lambda: None
         self.team_use: Callable[[ModuleVersion], TeamUseReport | None] = lambda _module: None
         # Returns the files that each member of a team has announced.
@@ -92,7 +93,7 @@ class ProjectReports:
                     "added": project.is_added,
                     "local": project.is_local,
                     "exists": project.directory not in self.projects.missing,
-                    "copies": self.copies().get(project.directory),
+                    "copies": self.copies(project, not missing and not project.problem),
                 }
             )
         return reports

@@ -46,6 +46,7 @@ class Session:
     # The hashes in the command's go.sum, or None if it has none or it has not been read yet.
     pins: GoSum | None = None
     origin: str = ""  # the file name of `pins`, for messages and evidence
+    directory: str = ""  # the real path of the directory in which an identified `go` command runs
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
     is_offline: bool = False  # treat the node as offline for this command
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free

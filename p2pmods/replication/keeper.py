@@ -2,15 +2,19 @@
 
 A file in Go's module cache is linked into the store, so that it survives `go clean -modcache`. Any other comes from
 teammates, the bucket or a proxy. Nobody is at the terminal, so version control and credential commands never run.
+
+The files in `extras.py` come last, and only as far as there is room. Anyone who can push a branch decides what a
+repository needs, so there is also a daily limit on their downloads.
 """
 
 from __future__ import annotations
 
 import math
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
@@ -22,38 +26,26 @@ from p2pmods.gomod.module import FileKind
 from p2pmods.gomod.semver import sort_key
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.replication.extras import is_hidden
+from p2pmods.store.eviction_and_withdrawal import Demand
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from p2pmods.config.privacy import Privacy
-    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
     from p2pmods.fetch.prefetch import Prefetcher
     from p2pmods.gomod.module import FileKey
     from p2pmods.problems import Problem
-    from p2pmods.projects.inventory import Inventory
+    from p2pmods.projects.inventory import Inventory, KeptFile
     from p2pmods.projects.limits import ProjectLimits
     from p2pmods.projects.registry import KnownProject, Projects
+    from p2pmods.replication.extras import Extras
     from p2pmods.replication.gate import CopyGate
 
-
-def is_hidden(path: str, private: Iterable[PrivateLists], privacy: Privacy) -> bool:
-    """Return whether the node might send `path` somewhere that a project's own `private` patterns forbid.
-
-    The node remembers those patterns, but a later command in another project may have overruled them.
-    """
-    return any(
-        lists.hides(path)
-        and (
-            privacy.may_tell_peers(path)
-            or (lists.no_proxy.matches(path) and privacy.may_ask_proxy(path))
-            or (lists.no_sumdb.matches(path) and privacy.may_ask_sumdb(path))
-            or (lists.is_explicit and privacy.owner(path) is not None)
-        )
-        for lists in private
-    )
+_DAY: Final = 86400  # seconds
+_REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
 
 
 class _Missing(NamedTuple):
@@ -61,6 +53,7 @@ class _Missing(NamedTuple):
 
     h1: str
     is_required: bool
+    demand: Demand = Demand.OWN
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +68,8 @@ class _Attempts:
 class Keeper:
     """A background task that fetches the missing files of the known projects.
 
-    `sources` returns a name for each source that is reachable now. `problem` says why files are left missing.
+    `sources` returns a name for each source that is reachable now. `budget` returns the bytes that this machine's
+    own files may take, down to a given demand. `problem` says why files of the projects are left missing.
     """
 
     def __init__(
@@ -87,6 +81,8 @@ class Keeper:
         private_modules: PrivateModuleFetcher | None,
         gate: CopyGate,
         *,
+        extras: Extras,
+        budget: Callable[[Demand], float],
         privacy: Privacy,
         sources: Callable[[], frozenset[str]],
         limits: ProjectLimits,
@@ -98,10 +94,13 @@ class Keeper:
         self._prefetcher = prefetcher
         self._private_modules = private_modules
         self._gate = gate
+        self._extras = extras
+        self._budget = budget
         self._privacy = privacy
         self._sources = sources
         self._limits = limits
         self._attempts: dict[FileKey, _Attempts] = {}
+        self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
 
     async def run(self) -> None:
         """Fetch missing files until canceled."""
@@ -127,13 +126,23 @@ class Keeper:
                 continue
             times = {key: self._attempts.get(key, _Attempts()).next_at for key in missing}
             due, next_at = [key for key, at in times.items() if at <= now], min(times.values(), default=math.inf)
-            self.problem = self._gate.problem(for_others=False) if due else None
-            if due and self.problem is None:
-                fetch = partial(self._fetch_in_turn, missing, self._projects.version)
+            problem = self._gate.problem(for_others=False) if due else None
+            self.problem = problem if any(missing[key].demand is Demand.OWN for key in due) else None
+            if due and problem is None:
+                fetch = partial(self._fetch_in_turn, missing, self._wishes())
                 await self._prefetcher.fetch_all(due, fetch, max_in_flight=self._limits.max_own_in_flight)
+                if self._is_limited():
+                    state = None
+
+    def _wishes(self) -> object:
+        return self._projects.version, self._extras.used_files.version
+
+    def _is_limited(self) -> bool:
+        return any(size <= 0 for size in self._allowance.values())
 
     def _state(self) -> object:
-        return self._projects.version, self._inventory.version, self._privacy.state
+        review = self._is_limited() and time.time() // _REVIEW_INTERVAL
+        return self._wishes(), self._inventory.version, self._privacy.state, review
 
     def _find_missing(self) -> dict[FileKey, _Missing]:
         """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
@@ -142,9 +151,12 @@ class Keeper:
         """
         missing: dict[Need, bool] = {}  # whether each can wait
         required = set[Need]()
+        kept: dict[Need, KeptFile] = {}
         for project in self._projects.all():
             needs = [*project.needs(self._projects.platforms), *_infos(project.listed), *_infos(project.fetched)]
-            new = set(needs).difference(self._inventory.find(needs), missing)
+            found = self._inventory.find(needs)
+            kept |= found
+            new = set(needs).difference(found, missing)
             unused = _unused_paths(project) if new else set()
             for need in sorted(new, key=lambda need: (need.is_zip, need)):
                 is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
@@ -153,38 +165,70 @@ class Keeper:
                     missing[need] = need.is_zip and need.path in unused
             required |= missing.keys() & project.build
             required |= (missing.keys() & project.fetched).difference(project.listed)
-        return {need.key: _Missing(need.h1, need in required) for need in sorted(missing, key=missing.__getitem__)}
+        own = {need.key: _Missing(need.h1, need in required) for need in sorted(missing, key=missing.__getitem__)}
+        return own | {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
 
-    async def _fetch_in_turn(self, missing: dict[FileKey, _Missing], version: int, key: FileKey) -> None:
-        """Fetch one file, unless the projects have changed since `version`, and others may be more urgent."""
-        if self.problem is not None or self._projects.version != version:
+    def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[FileKey, _Missing]:
+        """Return the extra files to fetch, and set the allowances. `kept` has the projects' files. Blocks."""
+        missing: dict[FileKey, _Missing] = {}
+        allowance: dict[Demand, float] = {}
+        kinds = {Demand.USED: self._extras.used(), Demand.REPOSITORY: self._extras.of_repositories(with_local=True)}
+        for demand, needs in kinds.items():
+            extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
+            kept = kept | extra
+            new = [need for need in needs if need not in kept and not self._inventory.is_refused(need.name)]
+            if not new:
+                continue
+            allowance[demand] = self._budget(demand) - sum(file.size for file in kept.values())
+            if demand is Demand.REPOSITORY:
+                today = self._inventory.downloaded_since(extra, time.time() - _DAY)
+                allowance[demand] = min(allowance[demand], self._limits.max_daily_repository_bytes - today)
+            for need in new if allowance[demand] > 0 else ():
+                missing.setdefault(need.key, _Missing(need.h1, False, demand))
+        self._allowance = allowance
+        return missing
+
+    async def _fetch_in_turn(self, missing: dict[FileKey, _Missing], wishes: object, key: FileKey) -> None:
+        """Fetch one file, unless `wishes` is out of date, in which case others may be more urgent."""
+        demand = missing[key].demand
+
+        def is_wanted() -> bool:
+            return self.problem is None and self._wishes() == wishes and self._allowance.get(demand, math.inf) > 0
+
+        if not is_wanted():
             return
-        self.problem = await self._gate.wait_turn(for_others=False)
-        if self.problem is not None or self._projects.version != version:
+        problem = await self._gate.wait_turn(for_others=False)
+        if demand is Demand.OWN:
+            self.problem = problem
+        if problem is not None or not is_wanted():
             return
         is_temporary, count = True, self._attempts.get(key, _Attempts()).count + 1
         try:
             with unattended():
-                await self._fetch(key, missing[key].h1)
+                size = await self._fetch(key, missing[key].h1)
+            if demand in self._allowance:
+                self._allowance[demand] -= size
             is_temporary = key.kind is not FileKind.INFO  # If no source has one, it is synthesized and not stored.
         except FetchFailed as failure:
             is_temporary = failure.verdict is FailureVerdict.UNAVAILABLE or not self._privacy.may_ask_proxy(
                 key.module.path
             )
         finally:  # A success counts too, because the file may not reach the store.
-            longest = self._limits.reread_interval if is_temporary else self._limits.max_missing_delay
+            is_soon = is_temporary and (demand is Demand.OWN or self._privacy.may_ask_proxy(key.module.path))
+            longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
             is_urgent = is_temporary or missing[key].is_required  # A mirror often has only what builds have read.
             delay = Backoff(4 * self._limits.poll_interval, longest).delay(count) if is_urgent else longest
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary)
 
-    async def _fetch(self, key: FileKey, h1: str) -> None:
+    async def _fetch(self, key: FileKey, h1: str) -> int:
+        """Fetch a file, and return its size."""
         private = self._private_modules
         if h1 and private is not None and not self._fetcher.local_files.is_held(key):
             # An ordinary fetch would make the teammate's manifest the first one that this node has accepted.
             mesh = private.mesh_for(key.module.path)
             if mesh is not None and await private.copy(mesh, key, h1):
-                return
-        await self._fetcher.get(key, h1=h1 or None)
+                return self._inventory.pinned_size(key, h1) or 0
+        return (await self._fetcher.get(key, h1=h1 or None)).size
 
 
 def _unused_paths(project: KnownProject) -> set[str]:

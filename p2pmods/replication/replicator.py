@@ -18,8 +18,8 @@ from p2pmods.errors import StoreError
 from p2pmods.gocmd.toolchain_selection import no_go
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.catalogs import keepers
-from p2pmods.protocol.replication.messages import PUBLISHED
 from p2pmods.replication.plan import Plan, TeamView
+from p2pmods.replication.private_copies import evict_private_copies
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -109,7 +109,8 @@ class Replicator:
             (team, team.catalogs.members, team.mesh.suppliers(), self._role(team.name)) for team in self._teams()
         ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
-        local = planner.projects.version, planner.inventory.version, planner.privacy.state, self._private_changes
+        wishes = planner.projects.version, planner.extras.used_files.version
+        local = wishes, planner.inventory.version, planner.privacy.state, self._private_changes
         return teams and (teams, local, hour)
 
     async def _replan(self) -> None:
@@ -132,8 +133,7 @@ class Replicator:
                 )
                 sets, complete = plan.announced[view.name], plan.complete[view.name]
                 team.catalogs.announce(self._key(), view.tag, platform[:32], sets, complete, now=time.time())
-        if unwanted := before.private - plan.private:
-            await trio.to_thread.run_sync(self._drop_private_copies, unwanted)
+        await trio.to_thread.run_sync(evict_private_copies, self._planner, before, plan)
 
     def _view(self, team: Team) -> TeamView:
         mesh, catalogs = team.mesh, team.catalogs
@@ -147,13 +147,6 @@ class Replicator:
             online=mesh.suppliers(),
             is_team_module=mesh.policy.is_team_module,
         )
-
-    def _drop_private_copies(self, needs: Iterable[Need]) -> None:
-        """Delete other people's private files that are no longer kept, unless a local project needs them. Blocks."""
-        own = {need.name for project in self._planner.projects.all() for need in project.needs()}
-        for need in needs:
-            if need.name not in own:
-                self._planner.store.drop_copy(need.key, need.h1)
 
     async def copy(self) -> None:
         """Copy the missing files of the planned sets, one set after another. Runs until canceled."""
@@ -190,6 +183,8 @@ class Replicator:
             self.problem = await self._gate.wait_turn(for_others=True)
             if self.problem is not None or all(other.digest != job.digest for other in self.plan.jobs):
                 return
+            if any(other.demand > job.demand and self._is_due(other) for other in self.plan.jobs):
+                return
             await self._copier.copy_needs(team.mesh, needs)
 
     def announced(self, name: str) -> dict[str, set[Need]]:
@@ -201,7 +196,7 @@ class Replicator:
             node: {
                 need
                 for item in catalog.announcement.sets
-                if item.id != PUBLISHED and item.digest in sets
+                if item.is_project and item.digest in sets
                 for need in sets[item.digest].needs
             }
             for node, catalog in members.items()
@@ -216,7 +211,7 @@ class Replicator:
             kept = keepers(members, team.mesh.swarm.discovery_tag)
             have.update(*(kept.get(sets[digest].prefix, ()) for digest, entry in found.items() if entry.size))
             for node, catalog in members.items():
-                if any(item.digest in found and item.id != PUBLISHED for item in catalog.announcement.sets):
+                if any(item.digest in found and item.is_project for item in catalog.announcement.sets):
                     need.add(node)
             have.discard(team.mesh.node_id)
             need.discard(team.mesh.node_id)

@@ -35,14 +35,17 @@ HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction start
 # fraction of the disk limit at which eviction stops
 LOW_WATER: Final = 0.6
 TEAM_WATER: Final = 0.75  # fraction of the disk limit that needed zips may fill before those of teammates are evicted
+LAPTOP_SHARE: Final = 0.5  # fraction of the disk limit that a node other than a seed fills in the background
 
 
 class Demand(IntEnum):
     """Who needs a zip. Zips with a lower demand are evicted first."""
 
-    ANNOUNCED = 1  # a teammate's project for which this node has no room
-    KEPT_FOR_TEAM = 2
-    OWN = 3  # one of this machine's projects
+    REPOSITORY = 1  # another branch, release or module of a project's repository
+    USED = 2  # a member's recent `go` command
+    ANNOUNCED = 3  # a teammate's project for which this node has no room
+    KEPT_FOR_TEAM = 4
+    OWN = 5  # one of this machine's projects
 
 
 def is_above_high_water(used_bytes: int, limit: int) -> bool:
@@ -91,10 +94,12 @@ def select_needed(
 ) -> list[StoredZip]:
     """Return the needed zips to evict: `size` bytes of teammates' projects, and `own_size` bytes of this machine's.
 
-    Last copies go last. But a teammate's zip always goes before this machine's own, because a teammate could
-    otherwise push those out by announcing files that nobody else has.
+    Zips that no project needs count as teammates' and go first, and then last copies go last. But a teammate's zip
+    always goes before this machine's own, because a teammate could otherwise push those out by announcing files that
+    nobody else has.
     """
     by_demand = defer_last_copies(sorted(ordered, key=lambda candidate: demand[str(candidate.key)]), elsewhere)
+    by_demand.sort(key=lambda candidate: min(demand[str(candidate.key)], Demand.ANNOUNCED))
     own = [candidate for candidate in by_demand if demand[str(candidate.key)] is Demand.OWN]
     others = [candidate for candidate in by_demand if demand[str(candidate.key)] is not Demand.OWN]
     return select_by_size(others, size) + select_by_size(own, own_size)

@@ -45,6 +45,7 @@ class PinnedFiles:
 
     def __init__(self, layout: Layout, side_tables: SideTables, max_bytes: int) -> None:
         self._max_bytes = max_bytes
+        self.max_copy_bytes = max_bytes // 2  # Copies for teammates leave the other half to local builds.
         self._directory = layout.pinned
         self._tmp = layout.tmp
         self._side_tables = side_tables
@@ -68,11 +69,14 @@ class PinnedFiles:
         return None
 
     def has_room_for_copy(self, size: int) -> bool:
-        """Return whether a file that is kept for teammates would leave half of the space for local builds."""
+        """Return whether one more file may be kept for teammates."""
+        return self.used_bytes() + size <= self.max_copy_bytes
+
+    def used_bytes(self) -> int:
         if self._bytes is None:
             with suppress(OSError):
                 self._bytes = sum(status.st_size for _, status in self._statuses())
-        return (self._bytes or 0) + size <= self._max_bytes // 2
+        return self._bytes or 0
 
     def find(self, key: FileKey, h1: str) -> StoredFile | None:
         """Return the file with this hash, or None. A corrupt file stays on disk until `save` replaces it."""

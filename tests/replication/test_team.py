@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config.values import DiskLimit
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.replication import replicator
 from p2pmods.replication.exchange import Exchange
@@ -21,7 +21,6 @@ from tests.replication.test_keeper import GADGET, has, wait_kept
 from tests.world import WIDGET, noise
 
 AGREED = replace(TEAM, replicates=True)
-PRIVATE_ZIP = FileKey(LIB, FileKind.ZIP)
 
 
 async def start(cluster, name, *others, team=AGREED, **settings):
@@ -126,8 +125,9 @@ async def test_unverified_unshared_and_local_files_are_not_announced(world, clus
     await wait_summary(ann, lambda summary: summary["ready"] == 2)
     await wait_until(lambda: len(announced(ann)) >= 2)
     bob = await start(cluster, "bob", ann)
-    summary = await wait_copies(ann, 2)
+    summary = await wait_summary(ann, lambda summary: not summary["single"])
     assert (summary["announced"], summary["partial"]) == (1, 1)
+    assert summary["min_copies"] == 1  # Bob's machine is not enough to build it.
     assert announced(bob) == {f"{WIDGET}.mod", f"{WIDGET}.zip"}
 
 
@@ -232,15 +232,14 @@ async def test_laptop_keeps_its_own_projects_first_and_says_what_does_not_fit(wo
     assert not has(bob, big)
 
 
-async def test_seed_keeps_published_modules(world, cluster):
+async def test_seeds_and_laptops_keep_published_modules(world, cluster):
     world.publish(LIB, recorded=False)
     ann = await start(cluster, "ann")
     seed, bob = await start(cluster, "seed", ann, seed=True), await start(cluster, "bob", ann)
     response = await ann.http.put("/api/packages/-/go/upload", content=world.zips[LIB], auth=("ann", ann.secret))
     assert response.status_code == 201, response.text
     await wait_until(lambda: len(seed.node.store.pinned.files_for(LIB)) == 2)
-    await wait_until(lambda: str(PRIVATE_ZIP) in announced(bob))
-    assert bob.node.store.pinned.files_for(LIB) == []
+    await wait_private_copy(bob)
 
 
 @pytest.mark.go

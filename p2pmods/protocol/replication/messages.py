@@ -14,7 +14,10 @@ MAX_MEMBERS: Final = 1000  # catalogs of one team, so that a list of them fits i
 MAX_SETS: Final = 256  # sets in one catalog
 MAX_KEPT_SETS: Final = 4000  # sets that one catalog lists as complete
 ID_SIZE: Final = 8  # bytes in a project's ID, in an epoch, and in the prefix of a digest that marks a set as kept
-PUBLISHED: Final = bytes(ID_SIZE)  # the ID of the set of versions that a member has published, which seeds keep
+# The IDs of a member's sets that are not projects. An older node treats the last two like projects.
+PUBLISHED: Final = bytes(ID_SIZE)  # the private versions that it has published
+USED: Final = (1).to_bytes(ID_SIZE)  # the files that its `go` commands have used recently
+REPOSITORIES: Final = (2).to_bytes(ID_SIZE)  # the files for the rest of its projects' repositories
 
 
 @part
@@ -24,6 +27,10 @@ class SetSummary:
     id: bytes = attrs.field(validator=size(ID_SIZE))
     digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
     count: int = attrs.field(validator=between(1, MAX_NEEDS))
+
+    @property
+    def is_project(self) -> bool:
+        return self.id not in (PUBLISHED, USED, REPOSITORIES)
 
 
 @part

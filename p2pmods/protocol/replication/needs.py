@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 MAX_NEEDS: Final = 20_000  # files of one project; the largest public go.sum files have fewer than 10,000 lines
 MAX_LINE: Final = 600  # bytes in an encoded need
+MAX_NAME: Final = MAX_LINE - 70  # characters; this leaves room for a size and a hash
 MAX_FILE_SIZE: Final = 1 << 30  # bytes that a need may claim; the `go` command accepts 500 MiB
 DIGEST_SIZE: Final = 16  # bytes in the hash of a set
 FINGERPRINT_SIZE: Final = 8  # bytes in the hash of one need

@@ -8,6 +8,7 @@ know what the others have chosen. A project keeps its rank when its dependencies
 from __future__ import annotations
 
 import math
+import zlib
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 # The share of the budget that one member's projects get before everyone else's have been considered. A member chooses
 # the IDs of its projects, so it could otherwise rank them first everywhere.
 MEMBER_SHARE: Final = 0.25
+PARTS: Final = 32  # into which a set that is not a project is split if it does not fit
 
 
 @dataclass(eq=False, slots=True)
@@ -62,3 +64,14 @@ def choose(node: str, candidates: Iterable[Candidate], own: Iterable[Need], budg
             budget -= cost
         remaining = skipped
     return chosen
+
+
+def split(candidate: Candidate) -> list[Candidate]:
+    """Split a set of unrelated files, so that the team can keep it even if no single machine has room for it."""
+    parts: dict[int, set[Need]] = {}
+    for need in candidate.needs:
+        parts.setdefault(zlib.crc32(need.path.encode()) % PARTS, set()).add(need)
+    return [
+        Candidate(candidate.node, candidate.id + number.to_bytes(), frozenset(needs))
+        for number, needs in parts.items()
+    ]
