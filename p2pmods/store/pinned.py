@@ -179,8 +179,8 @@ class PinnedFiles:
         for kind, h1, source in self._side_tables.pinned(module):
             key = FileKey(module, kind)
             path = self._path(key, h1)
-            if path is not None and path.exists():
-                found.append(StoredFile(key, path, path.stat().st_size, "", h1, source, (Pin("go.sum"),), ""))
+            if path is not None and (size := self.size(key, h1)) is not None:  # It may be moved at any time.
+                found.append(StoredFile(key, path, size, "", h1, source, (Pin("go.sum"),), ""))
         return found
 
     def files_of_path(self, path: str) -> list[StoredFile]:
