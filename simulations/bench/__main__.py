@@ -26,6 +26,7 @@ from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm
 from simulations.bench.plan import FULL, QUICK
 from simulations.bench.remote_downloads import far_rows, format_far
 from simulations.bench.remote_upstream import DEFAULT_CACHE, TOOLS
+from simulations.bench.repository import repository_rows
 from simulations.bench.serving import huge_rows, small_rows, zip_rows
 from simulations.bench.startup import start_rows
 from simulations.bench.table import Row, format_table
@@ -42,10 +43,11 @@ if TYPE_CHECKING:
     from simulations.bench.remote_downloads import FarRow
     from simulations.bench.workspace import Proxy
 
+# The other parts take long, or need root.
 DEFAULT_PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge")
 # The parts that measure a team server, in network namespaces.
 SERVER_PARTS: Final = ("bucket", "https")
-PARTS: Final = (*DEFAULT_PARTS, "held", "far", "upgrade", *SERVER_PARTS)  # The others take long, or need root.
+PARTS: Final = (*DEFAULT_PARTS, "held", "far", "upgrade", "repository", *SERVER_PARTS)
 # The parts that download a project's dependencies.
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 # The parts that always use the built-in upstream.
@@ -118,7 +120,7 @@ def _parser() -> argparse.ArgumentParser:
         type=partial(_choices, PARTS),
         default=DEFAULT_PARTS,
         metavar="PART,…",
-        help=f"run only these parts: {', '.join(PARTS)} (default: all except held, far, upgrade, bucket and https)",
+        help=f"run only these parts: {', '.join(PARTS)} (default: those up to huge)",
     )
     parser.add_argument(
         "--upgrade",
@@ -158,13 +160,13 @@ def _measure(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
         return []
     if options.quick:
         with built_in_upstream(workspace) as built_in:
-            rows = _graph_rows(workspace, built_in.graph, built_in.proxy, only) + _standalone_rows(workspace, only)
+            rows = _graph_rows(workspace, built_in.graph, built_in.proxy, only) + _standalone_rows(workspace, options)
             return rows + _built_in_rows(workspace, built_in, only)
     rows = []
     if only & GRAPH_PARTS:
         proxy = users_proxy(workspace.go, os.environ, options.upstream)
         rows = _graph_rows(workspace, fetch_graph(workspace, options.graph or "prometheus", proxy), proxy, only)
-    rows += _standalone_rows(workspace, only)
+    rows += _standalone_rows(workspace, options)
     if only & BUILT_IN_PARTS:
         with built_in_upstream(workspace) as built_in:  # Started only now, because it uses a lot of memory.
             rows += _built_in_rows(workspace, built_in, only)
@@ -230,9 +232,14 @@ def _graph_rows(workspace: Workspace, graph: Graph, proxy: Proxy, only: frozense
     return _rows(parts, only)
 
 
-def _standalone_rows(workspace: Workspace, only: frozenset[str]) -> list[Row]:
-    """Measure the parts that need no upstream."""
-    return _rows({"link": lambda: link_rows(workspace), "held": lambda: large_cache_rows(workspace)}, only)
+def _standalone_rows(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
+    """Measure the parts that need no shared graph or upstream."""
+    parts = {
+        "link": lambda: link_rows(workspace),
+        "held": lambda: large_cache_rows(workspace),
+        "repository": lambda: repository_rows(workspace, users_proxy(workspace.go, os.environ, options.upstream)),
+    }
+    return _rows(parts, frozenset(options.only))
 
 
 def _built_in_rows(workspace: Workspace, built_in: BuiltInUpstream, only: frozenset[str]) -> list[Row]:
