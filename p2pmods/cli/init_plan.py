@@ -119,8 +119,9 @@ class Plan:
             setting = self.service.config.replicate
             if (current is None or wanted.replicates != current.replicates) and setting in (None, Replicate.TEAM):
                 yield (
-                    "Tell teammates which modules your projects need, and keep copies of theirs, so that builds work "
-                    "while a teammate is offline (--replicate own keeps only yours)."
+                    "Tell teammates which modules your projects need, including their other branches and releases, "
+                    "and which ones your `go` commands used in the last 30 days. Keep copies of theirs, so that "
+                    "builds work while a teammate is offline (--replicate own keeps only yours)."
                 )
         if self.public is False:
             yield "Let only teammates connect to the node (--public also shares public modules with the whole LAN)."

@@ -5,6 +5,7 @@ for each local `go` process that connects, using `client_process.py` and `projec
 `build_watcher.py` finds the builds that never connect, using `build_processes.py` and `build_start_detector.py`.
 
 Both add projects to `registry.py`. `follower.py` keeps their needs up to date, using `working_tree.py` for a
-working tree and `commits.py` for fetched commits. `inventory.py` knows which needed files the node has, and
-`reports.py` reports on them. `p2pmods.replication` fetches the rest.
+working tree and `repository_needs.py` for commits. `used_files.py` records the other files that commands use.
+`inventory.py` knows which needed files the node has, and `reports.py` reports on them. `p2pmods.replication` fetches
+the rest.
 """

@@ -7,5 +7,6 @@ projects and copies the teammates' ones:
 - `plan.py` works out what to announce and what to keep, using the rules in `p2pmods.protocol.replication`.
 - `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
 
+`extras.py` lists the files that are kept besides those of projects, and `private_copies.py` evicts private ones.
 `gate.py` decides when any of this may run.
 """
