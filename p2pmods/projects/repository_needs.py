@@ -84,6 +84,7 @@ class RepositoryNeeds:
         rest: list[Need] = []
         for repository, cache in self._caches_for(project, checkout).items():
             reader = CommitReader(repository, self._environ, self._limits.read_timeout)
+            refs: list[Ref] = []
             chosen: list[Ref] = []
             try:
                 refs = await reader.refs()
@@ -93,7 +94,9 @@ class RepositoryNeeds:
             except UserError as error:
                 problems.append(error)
                 rest += project.rest
-            watched += repository.watched_files(ref.name for ref in chosen)
+            # A remote's ref is not chosen while a local branch has the same commit, but a fetch may move it.
+            remotes = {f"refs/remotes/{ref.remote}/HEAD" for ref in refs if ref.remote}
+            watched += repository.watched_files([*remotes, *(ref.name for ref in (*chosen, *next_to_merge(refs)))])
         if len(problems) > problems_before:
             fetched += project.fetched
         await trio.to_thread.run_sync(
