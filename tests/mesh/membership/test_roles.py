@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
@@ -66,6 +67,7 @@ class FakeLinks:
 
     node_id: str = ANN
     port: int = 7000
+    limits: LinkLimits = field(default_factory=LinkLimits)
     hosts: dict[str, str] = field(default_factory=dict)
     responses: dict[tuple[str, type], object] = field(default_factory=dict)
     handlers: dict[type, Any] = field(default_factory=dict)
