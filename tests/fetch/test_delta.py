@@ -21,7 +21,7 @@ from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, mak
 from p2pmods.testing.upstream import FIRST_BYTE, FakeUpstream
 from p2pmods.upstream.limits import UpstreamLimits
 from tests.mesh.transfer.test_malicious_providers import deflate_incomplete_codes
-from tests.polling import wait_until
+from tests.polling import TIMEOUT, wait_until
 from tests.world import WIDGET, open_cluster, wait_met, zip_h1
 
 if TYPE_CHECKING:
@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream_faults import Exchange, FakeRequest, FakeResponse, Fault
     from tests.world import Client, World
 
-pytestmark = pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0.001))
+# By default, a node gives up on a delta if the checksum database lookup takes 0.25 s, as it may on a busy disk.
+PATIENT = DeltaLimits(hash_timeout=(TIMEOUT, TIMEOUT))
+pytestmark = pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0.001), delta=PATIENT)
 
 NEW = ModuleVersion(WIDGET.path, "v1.1.0")
 # The zips are too small for the node to measure the bandwidth, so it assumes a slow link.
@@ -411,7 +413,7 @@ async def test_peers_get_the_finished_zip_from_the_lease_holder(upgrade: Upgrade
     assert upgrade.plain_downloads == is_damaged
 
 
-@pytest.mark.limits(delta=DeltaLimits(request_cost=0.02))  # Too much for a delta at the default bandwidth.
+@pytest.mark.limits(delta=replace(PATIENT, request_cost=0.02))  # Too much for a delta at the default bandwidth.
 @pytest.mark.parametrize("is_uplink_shared", [False, True])
 async def test_a_delta_pays_sooner_while_peers_use_the_uplink(upgrade: Upgrade, is_uplink_shared: bool) -> None:
     upgrade.publish()
