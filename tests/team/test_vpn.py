@@ -25,6 +25,7 @@ from p2pmods.mesh.messages import LinkStatus
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.records import PAUSED
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.testing.upstream_faults import status
 from tests.mesh.samples import interface
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
@@ -121,6 +122,33 @@ async def test_teammate_on_the_lan_is_preferred_and_is_not_throttled(world, clus
     assert throttled == [[], []]
 
 
+@SIZES
+@pytest.mark.limits(
+    mesh=MeshLimits(
+        upload=UploadLimits(max_files=1, max_piece_requests=1, send_timeout=3600),
+        slow_peer=SlowPeerLimits(budget=3600, max_stall=3600),
+    )
+)
+async def test_stalled_upload_over_a_vpn_does_not_hold_up_the_lan(world, cluster, size):
+    world.publish(WIDGET, noise(size))
+    ann, bob, cid = await start_linked(cluster, "ann", "bob", "cid")
+    await cache(world, ann, bob, cid)
+    await send_home(cid, ann, bob)
+    world.upstream.fault(".zip", status(404))
+    stalled = trio.Event()
+
+    async def acquire(_count):
+        stalled.set()
+        await trio.sleep_forever()
+
+    ann.node.mesh.sender.vpn_rate_limiter.acquire = acquire
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(download, world, cid)
+        await stalled.wait()
+        assert await download(world, bob) == "peer"
+        nursery.cancel_scope.cancel()
+
+
 async def test_provider_that_proves_to_be_behind_a_vpn_is_dropped(world, cluster):
     world.publish(WIDGET, noise(4 * PIECE_THRESHOLD))
     ann, bob, cid = await start_linked(cluster, "ann", "bob", "cid")
@@ -145,7 +173,9 @@ async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world
     asked_before = world.asked(".zip")
 
     async def acquire(_count):
-        await (trio.sleep_forever() if is_origin_up else wait_until(lambda: world.asked(".zip") > asked_before))
+        if is_origin_up:
+            await trio.sleep_forever()
+        await wait_until(lambda: world.asked(".zip") > asked_before)
 
     team_mesh(ann, TEAM.name).sender.vpn_rate_limiter.acquire = acquire
     if not is_origin_up:
