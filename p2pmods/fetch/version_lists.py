@@ -57,7 +57,7 @@ from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.errors import Unresponsive
+from p2pmods.upstream.errors import Unreachable, Unresponsive
 from p2pmods.upstream.prefix_search import MAX_DEPTH, is_redundant_probe
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -346,6 +346,10 @@ class VersionLists:
         saved = self._load(path, query_key)
         is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
         if saved is not None and is_transient:
+            if isinstance(tried[-1], Unreachable):  # A Git host may be down for hours while teammates publish.
+                with suppress(FetchFailed):
+                    remote = await self._remote_versions(path, self._wanted(path, query_key))
+                    return await self._from_cache(path, query_key, tried, peer_versions=remote)
             allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
             return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
         try:

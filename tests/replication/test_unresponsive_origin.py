@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.concurrency.request_context import is_fail_fast
+from p2pmods.gomod.module import ModuleVersion
 from p2pmods.upstream.errors import Unreachable, Unresponsive
 from p2pmods.upstream.goproxy_list import Upstream
 from tests.api.test_go_sessions import go, project
 from tests.api.test_prefix_search import CHILD, PARENT, importing, publish
 from tests.mesh.test_manifests import LIB, fetch_statuses
+from tests.polling import wait_until
 from tests.projects.samples import add_project
 from tests.replication.test_team import start, wait_private_copy
 
@@ -44,6 +46,19 @@ async def test_private_copy_is_served_without_waiting_for_the_origin(world, clus
     assert awaited == []
     assert (await bob.get(f"/{LIB.path}/@v/v1.9.9.zip")).status_code != 200
     assert awaited == [LIB.path]
+
+
+async def test_last_list_of_the_origin_does_not_hide_a_newer_version_on_a_teammate(world, cluster, silence):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    bob = await start(cluster, "bob", ann)
+    assert (await bob.get(f"/{LIB.path}/@v/list")).text.split() == [LIB.version]
+    newer = ModuleVersion(LIB.path, "v1.9.0")
+    world.publish(newer, recorded=False)
+    assert await fetch_statuses(ann, newer) == {200}
+    await wait_until(lambda: (signed := ann.node.store.manifests.read(newer)) and signed.manifest.zip_h1)
+    silence()
+    assert (await bob.get(f"/{LIB.path}/@v/list")).text.split() == [LIB.version, newer.version]
 
 
 @pytest.mark.go
