@@ -7,6 +7,7 @@ A directory does not say what a build reads. Flags and settings choose the go.mo
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters
 _MAX_VERSION_FILE_SIZE: Final = 4096  # bytes
+_LOCAL_PROXY: Final = re.compile(r"[/@](127\.0\.0\.1|localhost|\[::1\]):\d+")
 _FIRST_SWITCHING_GO: Final = "1.21.0"  # the first release that can run another toolchain
 
 
@@ -42,10 +44,11 @@ class BuildMode:
     go: str = ""  # the version of the `go` command, or empty if it is unknown
     platform: str = ""  # its GOHOSTOS_GOHOSTARCH
     goroot: str = ""  # where it is installed, or empty if that is unknown
-    # These come from the command's environment alone, because a later `go env -w` applies to the next build.
+    # These three come from the command's environment alone, because a later `go env -w` applies to the next build.
     goprivate: str = ""
     gonoproxy: str = ""
     goenv: str = ""
+    saved_proxy: str = ""  # the local proxy that it used because of `go env -w`, which `p2pmods off` undoes
     module_cache: str = field(default="", compare=False)
     at: float = field(default=0.0, compare=False)
 
@@ -72,6 +75,7 @@ class BuildMode:
             gonoproxy=environ.get("GONOPROXY", ""),
             goenv=environ.get("GOENV", ""),
             module_cache=GoSettings(environ).emulate_go_env()["GOMODCACHE"],
+            saved_proxy="" if environ.get("GOPROXY") else _local_proxy(command.settings),
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -125,19 +129,21 @@ class BuildMode:
 
 
 def missing_direct_files(modes: Iterable[BuildMode], names: Sequence[str], environ: Mapping[str, str]) -> list[str]:
-    """Return the files that `go` requests from no proxy in one of the `modes`, and that its module cache lacks.
+    """Return the files that `go` does not request from the node in one of the `modes`, and that its cache lacks.
 
     No copy in a node helps with these. `names` have the form `PATH@VERSION.KIND`, and `environ` locates the user's
     Go settings. Blocks.
     """
     missing = set[str]()
-    for goprivate, gonoproxy, goenv, cache in {
-        (mode.goprivate, mode.gonoproxy, mode.goenv, mode.module_cache) for mode in modes
+    for goprivate, gonoproxy, goenv, cache, saved_proxy in {
+        (mode.goprivate, mode.gonoproxy, mode.goenv, mode.module_cache, mode.saved_proxy) for mode in modes
     }:
         variables = {"GOPRIVATE": goprivate, "GONOPROXY": gonoproxy, "GOENV": goenv, "GOMODCACHE": cache}
+        variables["GOPROXY"] = ""
         # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
         values = GoSettings({**environ, **variables} if cache else environ).emulate_go_env()
-        direct = Patterns(values.get("GONOPROXY") or values.get("GOPRIVATE", ""))
+        is_bypassed = bool(saved_proxy) and not _local_proxy(values)
+        direct = Patterns("*" if is_bypassed else values.get("GONOPROXY") or values.get("GOPRIVATE", ""))
         for name in names if direct else ():
             path, _, file = name.rpartition("@")
             if direct.matches(path):
@@ -145,6 +151,12 @@ def missing_direct_files(modes: Iterable[BuildMode], names: Sequence[str], envir
                 if not os.path.isfile(download):  # noqa: PTH113  # Path.is_file raises some errors.
                     missing.add(name)
     return [name for name in names if name in missing]
+
+
+def _local_proxy(settings: Mapping[str, str]) -> str:
+    """Return the host of the first proxy on this machine in GOPROXY, or "" if there is none."""
+    found = _LOCAL_PROXY.search(settings.get("GOPROXY", ""))
+    return "" if found is None else found[1]
 
 
 def _escape(file: str) -> str:

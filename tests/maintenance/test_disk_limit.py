@@ -540,6 +540,18 @@ async def test_needed_zips_leave_in_the_order_of_demand_and_last_copies_last(lim
     assert [*remaining, limited.zips] == [[0, 1, 2, 4], [0, 1, 4], [0, 4], [4]]
 
 
+async def test_zips_that_no_project_needs_leave_first_even_if_they_are_last_copies(limited: LimitedStore) -> None:
+    need(limited, Demand.OWN, Demand.KEPT_FOR_TEAM, Demand.ANNOUNCED, Demand.USED, Demand.REPOSITORY)
+    limited.on_peers = {zip_of(MODULES[number]) for number in (0, 1, 2)}
+    size = limited.store.indexed_copies(zip_of(MODULES[0]))[0].size
+    remaining = []
+    for room in (4.5, 3.5, 2.5):
+        limited.limit = int(room * size / TEAM_WATER)
+        await limited.disk_limiter.check()
+        remaining.append(limited.zips)
+    assert remaining == [[0, 1, 2, 3], [0, 1, 2], [0, 1]]
+
+
 async def test_hard_link_is_not_evicted(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Store, "find_linked_zips", lambda _store: {zip_of(MODULES[0])})
     limited.limit_to_evict(2)

@@ -40,10 +40,10 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
 
 
 def direct_files_advice() -> str:
-    """Return the hint for a project that lacks private modules in Go's module cache."""
+    """Return the hint for a project that lacks modules in Go's module cache."""
     restore = suggest("run --offline -- go mod download")
     return (
-        "`go` does not request modules in GOPRIVATE or GONOPROXY from the node; "
+        "`go` does not request modules in GOPRIVATE or GONOPROXY from the node, nor any while p2pmods is off; "
         f"run `go mod download` in the project, or `{restore}` to use the node's copies"
     )
 

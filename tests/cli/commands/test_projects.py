@@ -94,6 +94,19 @@ async def test_only_the_module_cache_counts_for_a_path_that_bypasses_the_node(ho
     assert (await readiness(world, project, **env))[0] == [True] * 3
 
 
+@pytest.mark.go
+async def test_only_the_module_cache_counts_once_goproxy_no_longer_has_the_node(home):
+    world = World(home)
+    project = world.project(COLOR)
+    env = {"GOENV": str(home / "env"), "GOMODCACHE": str(home / "mod"), "GOPROXY": "", "CI": ""}
+    async with world.upstream.running():
+        (home / "env").write_text(f"GOPROXY={world.upstream.url}\n")  # It is on loopback, like a node.
+        assert (await world.p2pmods("get", ".", cwd=project, **env)).status == 0
+    assert (await readiness(world, project, **env))[0] == [True] * 3
+    (home / "env").write_text("GOPROXY=off\n")
+    assert (await readiness(world, project, **env))[0] == [False] * 3
+
+
 @needs_linux
 @pytest.mark.go
 @pytest.mark.usefixtures("impatient")
