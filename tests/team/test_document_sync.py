@@ -25,7 +25,7 @@ from p2pmods.store.index.audit import read_audit
 from p2pmods.team import document_sync
 from tests.mesh.test_private_swarms import OFFICE, address, get_zip, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
-from tests.polling import wait_until
+from tests.polling import TIMEOUT, wait_until
 from tests.projects.samples import add_project, make_quick
 from tests.replication.test_team import LIB
 from tests.team.test_secret_rotation import saved_team, team_mesh
@@ -38,6 +38,12 @@ DENY = f'[[deny]]\nmodule = "{WIDGET.path}"\nreason = "SEC-1"\n'
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
     monkeypatch.setattr(document_sync, "MIN_CONTACT_WAIT", 0.0)
+
+
+@pytest.fixture(autouse=True)
+def wait_for_slow_members(monkeypatch):
+    """A member saves the document and opens sockets before it responds, which takes seconds on a busy machine."""
+    monkeypatch.setattr(document_sync, "ROSTER_TIMEOUT", TIMEOUT)
 
 
 async def start(cluster, name, **settings):
