@@ -8,6 +8,7 @@ import shutil
 import signal
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 import hypothesis
@@ -18,6 +19,7 @@ from p2pmods import suggested_commands
 from p2pmods.concurrency import supervision
 from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.gocmd.run_go import find_go
+from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.util.bounded_dict import BoundedDict
@@ -102,6 +104,16 @@ def _isolate_s3(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "unused")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "unused-secret")
+
+
+@pytest.fixture(autouse=True)
+def _hide_network_changes(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide changes of this machine's interfaces, at which a node would drop its connections and forget outages.
+
+    Containers cause such changes, and so do the lab's tests in another worker.
+    """
+    if not request.path.is_relative_to(TESTS / "mesh" / "discovery"):
+        monkeypatch.setattr(network_watch, "ifaddr", SimpleNamespace(get_adapters=list))
 
 
 @pytest.fixture(autouse=True)
