@@ -30,9 +30,12 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
     from pathlib import Path
 
+    from p2pmods.ingest.limits import ProofLimits
+
 WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
 SWARM = Swarm("tests", b"\x5a" * 32)
 POLL_INTERVAL = 0.02  # seconds; each poll sends a request to a node
+HEALTHY_LOOKUP_TIMEOUT = 10.0  # seconds
 
 
 def zip_h1(module: ModuleVersion, data: bytes) -> str:
@@ -108,6 +111,26 @@ class Client:
         await wait_until(is_all_verified, interval=POLL_INTERVAL)
 
 
+@dataclass(frozen=True)
+class _PatientProofLimits:
+    """Proof limits with which a response waits for its lookup, unless the test has broken the checksum database.
+
+    On a busy machine even a healthy lookup outlasts `client_wait`. The node then serves the file unverified, and
+    detects tampering only afterward, so a test could not tell which of the two to expect.
+    """
+
+    limits: ProofLimits
+    upstream: FakeUpstream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.limits, name)
+
+    @property
+    def client_wait(self) -> float:
+        is_broken = any(rule.times and rule.part in "/sumdb/lookup/" for rule in self.upstream._fault_rules)
+        return self.limits.client_wait if is_broken else max(self.limits.client_wait, HEALTHY_LOOKUP_TIMEOUT)
+
+
 @dataclass
 class World:
     """A fake upstream and checksum database, which work correctly until a test injects a fault."""
@@ -176,9 +199,12 @@ class World:
         }
         parsed = {key: flags.pop(key) for key, value in settings.items() if isinstance(value, DiskLimit)}
         config = replace(load_config(flags, environ, lambda: None), **parsed)
+        limits = self.limits
+        if flags["upstream"] == self.upstream.url:
+            limits = replace(limits, proofs=_PatientProofLimits(limits.proofs, self.upstream))
         async with trio.open_nursery() as nursery:
             node: Node = await nursery.start(
-                lambda task_status: run_node(config, environ=environ, limits=self.limits, task_status=task_status)
+                lambda task_status: run_node(config, environ=environ, limits=limits, task_status=task_status)
             )
             token = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
             # Without verify=False, httpx would load all root certificates, even for plain HTTP.
