@@ -132,7 +132,7 @@ async def test_status_has_stable_json_keys_and_describes_the_mesh(cluster: Clust
     report = await cluster.run_json("ann", "status")
     assert report["peer"] == cluster.node_file("ann")["peer"]
     [bob] = report["peers"]
-    assert bob.keys() == {"node_id", "name", "version", "address", "state", "swarm", "rtt_ms"}
+    assert bob.keys() == {"node_id", "name", "version", "address", "state", "swarm", "rtt_ms", "not_uploading"}
     assert report["given"] == {"files": 0, "bytes": 0}
     assert report["mesh"]["state"] == "on"
     output = await cluster.run_text("ann", "status", "--verbose")
