@@ -127,7 +127,7 @@ class Member:
         bans = PeerBans(node_id, self.linked)
         self.holders = Holders(this, this, bans, view=lambda: team.view, pollers=lambda: self.leaves)
         self.holders.announced = lambda module: team.announced.get(module, ()) if self.has_catalogs else ()
-        self.surveys = Surveys(this, self.holders, this)
+        self.surveys = Surveys(this, self.holders, this, bans)
         self.manifests = TeamManifests(this, self.holders, self.surveys, this, this)
         self.version_lists = NeighborVersions(this, tuple, self.surveys, lambda _path: [], this)
         rate = ReceiveRate(SlowPeerLimits())

@@ -231,7 +231,7 @@ def build_membership(
             links, inputs.context.names, may_see_name, lambda: () if roles.view.is_crowded else connected()
         ),
         holders=holders,
-        surveys=Surveys(links, holders, inputs.policy),
+        surveys=Surveys(links, holders, inputs.policy, bans),
     )
 
 

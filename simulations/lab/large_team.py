@@ -7,6 +7,7 @@ no connections. The members run only `init`, `join`, `publish` and `go`.
 from __future__ import annotations
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from simulations.lab.netns import Lab
 
 PATTERN: Final = "git.corp.example/team"
+JOINS_AT_ONCE: Final = 4
 UNPLUGGED: Final = 3  # Machines that drop off the network before the last downloads.
 
 
@@ -38,8 +40,8 @@ def publish_and_download(lab: Lab, base: Path, go: Path, older: Path | None) -> 
         lab.cut_uplink()
         lab.admit_replies_only(machines[-1].host)
         invite = find_invite(machines[0].p2pmods("init", TEAM, "--private", PATTERN, "--yes"))
-        for machine in machines[1:]:
-            machine.p2pmods("join", invite, "--yes")
+        with ThreadPoolExecutor(JOINS_AT_ONCE) as pool:
+            list(pool.map(lambda machine: machine.p2pmods("join", invite, "--yes"), machines[1:]))
         readers = [machine for machine in machines if machine.checkout == ROOT]
         checks = _exchange("all online", machines, readers, "v1.0.0")
         unplugged = machines[1 : 1 + UNPLUGGED]

@@ -35,11 +35,13 @@ class PeerBans:
         self.unreachable = BanList(duration=SHORT_BAN_DURATION)
         # Peers that accepted a request by hash and never responded. They get no further such requests.
         self.unresponsive = BanList(duration=SHORT_BAN_DURATION)
+        # Teammates that were online but did not finish a survey. They get little time for the next ones.
+        self.stalled = BanList()
         # Peers that can neither dial this node nor be dialed. Their files are relayed by a director.
         self.needs_relay = BanList(duration=SHORT_BAN_DURATION)
         # Nodes to which no director had a link. No introduction to them is requested.
         self.unknown = BanList(duration=UNKNOWN_NODE_BAN_DURATION)
-        self._lifted_on_reconnect = (self.homes, self.providers, self.fetchers, self.unreachable)
+        self._lifted_on_reconnect = (self.homes, self.providers, self.fetchers, self.unreachable, self.stalled)
         self._all = (*self._lifted_on_reconnect, self.unresponsive, self.needs_relay, self.unknown)
 
     def ban(self, node: str) -> None:

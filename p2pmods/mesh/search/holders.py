@@ -75,7 +75,8 @@ class Holders:
         if self._last_provider in (nearby if self._policy.is_public else self._links.linked()):
             likely.append(self._last_provider)
         # A teammate that has just failed is left to the survey, so that no step waits for it.
-        failed = () if self._policy.is_public else self._bans.unreachable.banned(now=trio.current_time())
+        ban_lists = () if self._policy.is_public else (self._bans.unreachable, self._bans.stalled)
+        failed = {node for ban_list in ban_lists for node in ban_list.banned(now=trio.current_time())}
         nodes = [node for node in dict.fromkeys([*likely, *nearby]) if node not in failed]
         local = [node for node in nodes if not self.is_remote(node)]
         groups = [[node] for node in local if node in likely]

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.mesh.links.incoming_request import PeerRequest
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.search.holders import Holders
     from p2pmods.mesh.sharing_policy import SharingPolicy
 
@@ -56,6 +58,8 @@ Question = GetManifest | GetCopiedManifest | GetVersions | WhichByHash
 GATHER_DELAY: Final = 0.02  # seconds that a request waits for others; the `go` command sends several at once
 MAX_QUEUE_DELAY: Final = 0.5  # seconds that the next survey waits for the previous one to end
 SURVEY_TIMEOUT: Final = 10.0  # seconds for a member's answers; it may have to hash a zip
+LEAF_TIMEOUT: Final = 8.0  # the same for a director's leaf; shorter, so that the director is not blamed for it
+STALLED_TIMEOUT: Final = 0.5  # the same for a member that has run out of time before, as with a hung disk
 MAX_ANSWERS_SIZE: Final = 4 << 20  # bytes from one director
 MAX_EQUAL_ANSWERS: Final = 3  # that one director passes on
 
@@ -76,21 +80,24 @@ class _Waiting(NamedTuple):
 class Surveys:
     """Both sides of a survey: it asks the team, and answers for this node and its leaves."""
 
-    def __init__(self, links: Links, holders: Holders, policy: SharingPolicy) -> None:
+    def __init__(self, links: Links, holders: Holders, policy: SharingPolicy, bans: PeerBans) -> None:
         self._links = links
         self._holders = holders
         self._policy = policy
+        self._stalled = bans.stalled
         self._queue: list[_Waiting] = []
         self._queued = trio.Event()
         links.on(Survey, self._handle_survey)
 
-    def ask(self, question: Question) -> trio.MemoryReceiveChannel[Answer]:
-        """Return a channel of the answers, which ends with the survey. Close it when you have enough.
+    @property
+    def is_available(self) -> bool:
+        """Whether this swarm is a team. The public swarm is never surveyed."""
+        return not self._policy.is_public
 
-        The public swarm is never surveyed, so there the channel is empty.
-        """
+    def ask(self, question: Question) -> trio.MemoryReceiveChannel[Answer]:
+        """Return a channel of the answers, which ends with the survey. Close it when you have enough."""
         send, receive = trio.open_memory_channel[Answer](math.inf)
-        if self._policy.is_public or not self._holders.online():
+        if not self.is_available or not self._holders.online():
             send.close()
         else:
             self._queue.append(_Waiting(encode(question), send))
@@ -139,13 +146,21 @@ class Surveys:
                     tasks.start_soon(self._ask_member, node, survey, partial(deliver, node))
 
     async def _ask_member(self, node: str, survey: Survey, on_answer: OnAnswer) -> None:
-        deadline = trio.current_time() + SURVEY_TIMEOUT
-        with error_boundary("a survey", peer=node), suppress(PeerError, MalformedData):
+        was_stalled = self._stalled.is_banned(node, now=trio.current_time())
+        timeout = SURVEY_TIMEOUT if survey.forward else LEAF_TIMEOUT
+        deadline = trio.current_time() + 2 * timeout  # The scope below ends the requests sooner.
+        with (
+            lag_tolerant_timeout(STALLED_TIMEOUT if was_stalled else timeout) as scope,
+            error_boundary("a survey", peer=node),
+            suppress(PeerError, MalformedData),
+        ):
             try:
                 await self._read_answers(node, survey, on_answer, deadline)
             except PeerRefused as error:
                 if error.code == Code.UNKNOWN:
                     await self._ask_older_member(node, survey, on_answer, deadline)
+        if scope.cancelled_caught and not was_stalled:
+            self._stalled.ban(node, now=trio.current_time(), timed_out=True)
 
     async def _read_answers(self, node: str, survey: Survey, on_answer: OnAnswer, deadline: float) -> None:
         response = await self._holders.request(node, survey, deadline=deadline)
@@ -177,7 +192,7 @@ class Surveys:
         except MalformedData:
             questions = []
         is_valid = questions and all(isinstance(question, Question) for question in questions)
-        if not is_valid or self._policy.is_public:
+        if not is_valid or not self.is_available:
             await call.refuse(NOT_HELD, "not available")
             return
         sending = trio.Lock()

@@ -117,8 +117,10 @@ class HashClient:
         self, request: GetByHash, exclude: Collection[str], allow_relay: bool
     ) -> Iterator[Attempt[PeerResponse]]:
         """Yield the steps of a search. The next one starts early if a peer is slow to respond."""
+        # A paused node is busy too, so do not wait for a busy one that the survey will find if it has the file.
+        may_retry = not (allow_relay and self._surveys.is_available)
         for nodes in self._holders.stages(request.module):
-            yield Attempt(partial(self._ask_all, nodes, request, exclude), DEFAULT_HEAD_START)
+            yield Attempt(partial(self._ask_all, nodes, request, exclude, may_retry), DEFAULT_HEAD_START)
         if not allow_relay:
             yield Attempt(partial(self._ask_all, self._holders.leaves(), request, exclude))
             return
@@ -159,14 +161,17 @@ class HashClient:
         avoided = self._bans.unresponsive.banned(now=trio.current_time()) | self._bans.unreachable_nodes()
         return [node for node in nodes if node not in avoided and node not in exclude]
 
-    async def _ask_all(self, nodes: Iterable[str], request: GetByHash, exclude: Collection[str]) -> PeerResponse:
+    async def _ask_all(
+        self, nodes: Iterable[str], request: GetByHash, exclude: Collection[str], may_retry: bool = True
+    ) -> PeerResponse:
         """Return the first response from a node that has the file. Raise NoResult if none has."""
-        attempts = (Attempt(partial(self._ask, node, request), 0) for node in self._usable(nodes, exclude))
+        attempts = (Attempt(partial(self._ask, node, request, may_retry), 0) for node in self._usable(nodes, exclude))
         return await race(attempts, close=_discard)
 
-    async def _ask(self, node: str, request: GetByHash) -> PeerResponse:
+    async def _ask(self, node: str, request: GetByHash, may_retry: bool) -> PeerResponse:
+        send = partial(self._request, node, request)
         with error_boundary("request by hash", peer=node), suppress(PeerError):
-            return await retry_while_busy(node, partial(self._request, node, request), self._limits)
+            return await (retry_while_busy(node, send, self._limits) if may_retry else send())
         raise NoResult
 
     async def _request(self, node: str, request: GetByHash) -> PeerResponse:

@@ -9,8 +9,9 @@ import pytest
 import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.protocol.transfer.messages import ZIP, GetByHash
+from p2pmods.protocol.transfer.messages import BUSY, ZIP, GetByHash, GetManifest
 from simulations.large_team import DIGEST, Team, download_all, simulate
+from tests.mesh.hostile_peer import never_responding
 
 LIB = ModuleVersion("corp.example/lib", "v1.0.0")
 
@@ -60,6 +61,20 @@ async def test_members_that_drop_packets_are_waited_for_only_once(nursery, rng):
     for member in rng.sample(others, 20):
         member.is_silent = True
     for limit in (4, 1, 1):
+        start = trio.current_time()
+        assert not await requester.download(LIB)
+        assert trio.current_time() - start < limit
+
+
+@with_simulated_clock
+async def test_members_that_are_paused_or_have_a_hung_disk_are_waited_for_only_once(nursery, rng):
+    team = Team(nursery, 40, rng, firewalled=0.3)
+    requester, *others = team.members.values()
+    for member in others[::2]:
+        member.on(GetByHash, lambda call: call.refuse(BUSY, "uploads are paused"))
+    for member in rng.sample(others, 8):
+        member.on(GetManifest, never_responding)
+    for limit in (12, 1, 1):
         start = trio.current_time()
         assert not await requester.download(LIB)
         assert trio.current_time() - start < limit
