@@ -285,10 +285,10 @@ async def download_all(member: Member, modules: list[ModuleVersion]) -> int:
 CASES: Final = {
     "hit, in a catalog": (1, True, True),
     "hit, in no catalog": (1, True, False),
-    "300 hits, in no catalog": (300, True, False),
+    "100 hits, in no catalog": (100, True, False),
     "miss": (1, False, False),
     "4 misses at once": (4, False, False),
-    "300 misses": (300, False, False),
+    "100 misses": (100, False, False),
 }
 
 
@@ -311,7 +311,7 @@ async def measure(size: int, case: str, seed: int, nursery: trio.Nursery) -> tup
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m simulations.large_team", description=__doc__)
     parser.add_argument("--members", type=int, default=200, metavar="N", help="simulate N members (default: 200)")
-    parser.add_argument("--seeds", type=int, default=6, metavar="N", help="average over N teams (default: 6)")
+    parser.add_argument("--seeds", type=int, default=4, metavar="N", help="average over N teams (default: 4)")
     options = parser.parse_args()
     print(f"{'':24} found  requests  per module  new connections  seconds")
     for case, (count, *_) in CASES.items():
