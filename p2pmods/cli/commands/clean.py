@@ -8,6 +8,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.terminal.output import echo, echo_json, labeled, plural, size, table
 from p2pmods.control.cleaning import empty_report
+from p2pmods.logs import discard_logs
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ TIMEOUT: Final = 3600.0  # Seconds. A seed may have hundreds of thousands of zip
 
 def clean(data: Path | None, *, as_json: bool) -> None:
     """Evict the modules that nobody needs, and print what was freed and what was kept."""
+    discard_logs()  # Without a running node, this process sends the requests to the upstream.
     try:
         with connect_to_node(data_directory(data)) as node:
             report: CleanReport = node.post("clean", {}, timeout=TIMEOUT)

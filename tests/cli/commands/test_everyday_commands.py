@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import stat
 import sys
@@ -11,6 +12,7 @@ import tomllib
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.cli.commands import on_off
@@ -265,6 +267,16 @@ async def test_clean_offline_relies_only_on_a_present_copy_in_the_module_cache(a
         ann, P2PMODS_UPSTREAM=f"http://{free_address()}", P2PMODS_MODULE_CACHE=str(ann.home / "mod")
     )
     assert result == ((1, 0, True) if state == "intact" else (0, 1, True))
+
+
+async def test_clean_prints_only_json_when_its_own_requests_fail(ann: Machine) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    await succeed(ann, "stop")
+    ann.world.upstream.fault(".zip", faults.status(500))
+    command = [sys.executable, "-m", "p2pmods", "clean", "--json"]
+    done = await trio.run_process(command, env={**os.environ, **ann.env}, capture_stdout=True)
+    assert json.loads(done.stdout)["offline"]
 
 
 async def cleaned(user: Machine, **env: str) -> tuple[int, int, bool]:
