@@ -326,7 +326,7 @@ async def test_unresponsive_upstream_gets_the_short_wait(world):
         world.upstream.fault(".zip", faults.hang())
         for module in modules:
             assert (await node.file(module, "zip")).status_code == 200
-        assert node.node.store.verdicts._unsaved[modules[3]][1] > time.time()
+        assert node.node.store.verdicts.is_fresh(modules[3], node.node.upstream.id)
 
 
 # Which probes are sent
