@@ -57,5 +57,5 @@ def health_report(upstream: UpstreamStatistics, meshes: Sequence[Mesh]) -> Healt
         "mdns": next(filter(None, (mesh.mdns_problem for mesh in meshes)), None),
         "silent": max(mesh.unresponsive_count for mesh in meshes),  # A machine may be in several swarms.
         "vpn": ("alone" if addresses.is_loopback_only else "beside") if addresses.vpn_addresses else None,
-        "outdated": sorted({node for mesh in meshes for node in mesh.links.outdated.keys() & mesh.links.linked()}),
+        "outdated": sorted({node for mesh in meshes for node in mesh.outdated()}),
     }

@@ -9,6 +9,7 @@ import pytest
 from p2pmods.config.values import DiskLimit
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
+from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.replication import replicator
 from p2pmods.replication.exchange import Exchange
 from p2pmods.team.roster import catalogs_path
@@ -18,6 +19,7 @@ from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
 from tests.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.replication.test_keeper import GADGET, has, wait_kept
+from tests.team.test_secret_rotation import team_mesh
 from tests.world import WIDGET, noise
 
 AGREED = replace(TEAM, replicates=True)
@@ -210,11 +212,14 @@ async def test_older_node_gets_no_request_and_is_no_copy(world, cluster, monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(Exchange, "serve", lambda _self, _mesh: None)
         old = await start(cluster, "old", replicate="off")
+    del team_mesh(old, TEAM.name).links._handlers[Survey]
     assert await fetch_statuses(old, WIDGET) == {200}
     ann = await start(cluster, "ann", old)
     await add_project(world, ann, WIDGET)
     await start(cluster, "bob", old, ann)
     await wait_copies(ann, 2)
+    assert (await ann.file(LIB, "zip")).status_code == 404  # The search for it surveys the team.
+    assert old.node_id in team_mesh(ann, TEAM.name).links.outdated
     assert (await ann.status())["health"]["outdated"] == []
 
 

@@ -129,7 +129,8 @@ class Links:
         )
         # Decides whether an address that another node supplied may be dialed.
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
-        self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that refused a message as unknown
+        # The kinds of request that each node has refused as unknown.
+        self.outdated: BoundedDict[str, set[type]] = BoundedDict(MAX_OUTDATED)
         self._is_allowed: Callable[[str], bool] = lambda _node_id: True  # decides which nodes may have links
         # Whether the team's document lets a node have a link. Call `close_unwelcome` when the answer changes.
         self.is_welcome: Callable[[str], bool] = lambda _node_id: True
@@ -186,7 +187,7 @@ class Links:
                 await trio.lowlevel.checkpoint()
             except PeerRefused as error:
                 if error.code == Code.UNKNOWN:
-                    self.outdated[node_id] = None
+                    self.outdated[node_id] = {*self.outdated.get(node_id, ()), type(message)}
                 raise
         raise PeerError(node_id, "connection keeps closing")
 
