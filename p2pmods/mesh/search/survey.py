@@ -73,6 +73,8 @@ class Answer(NamedTuple):
 
 
 class _Waiting(NamedTuple):
+    """An encoded question that waits for the next survey, and the channel for its answers."""
+
     request: bytes
     answers: trio.MemorySendChannel[Answer]
 
