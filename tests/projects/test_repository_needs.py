@@ -51,7 +51,6 @@ async def test_every_module_of_every_branch_and_release_is_needed_after_any_hist
         git(desk.clone, "fetch", "-q", "--all", *chance.choice([[], ["--tags"]]))
         if chance.random() < 0.2:
             git(desk.clone, "pack-refs", "--all")
-        await trio.sleep(0.03)  # File times advance in ticks.
         revisions = output(desk.clone, "for-each-ref", "--format=%(refname)").split()
         assert await desk.versions("rest") == listed_in(desk.clone, *revisions), f"step {number}"
 

@@ -51,6 +51,7 @@ async def start_team(world: World, room: Cluster) -> tuple[Client, Client, Clien
     team = []
     for name in ("ann", "bob", "eve"):
         settings = {"module_cache": cache} if name == "ann" else {}
+        settings |= {"name": "eves-laptop"} if name == "eve" else {}
         client = await room.start(name, swarm=f"{name}s:{OFFICE.secret.hex()}", offline=True, **settings)
         await join(client, *team, swarm=TEAM)
         team.append(client)
@@ -294,7 +295,7 @@ async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, cl
 
 async def test_member_is_revoked_by_name(world: World, cluster: Cluster) -> None:
     ann, bob, eve = await start_team(world, cluster)
-    team_mesh(ann).context.names._names[eve.node_id] = "eves-laptop"
+    await wait_until(lambda: team_mesh(ann).context.names.of(eve.node_id))
     assert await rotate(ann, "Eves-Laptop") == {bob.node_id: None}
     assert saved_team(eve).secret == OFFICE.secret != saved_team(bob).secret
 
