@@ -74,7 +74,7 @@ async def is_metered(
 
 
 WIFI_RATE: Final = 50e6 / 8  # bytes per second; all stations share the Wi-Fi channel
-VPN_RATE: Final = 10e6 / 8  # bytes per second; a home's uplink and the company's VPN gateway have other work too
+VPN_RATE: Final = 10e6 / 8  # bytes per second; a home's uplink and a corporate VPN gateway have other work too
 LOW_BATTERY_PERCENT: Final = 50  # A discharging battery below this charge suspends uploads.
 CHECK_INTERVAL: Final = 30.0  # seconds between checks of the battery and the connection
 
