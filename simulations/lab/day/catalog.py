@@ -93,7 +93,7 @@ def synthetic_catalog(directory: Path) -> Catalog:
     return Catalog(
         project.modules,
         publisher.log.verifier_key,
-        "go build ./...",
+        "go build -trimpath ./...",  # The flag lets every module cache use the same compiled packages.
         [Package(f"{path}/sub" if number % 2 else path, VERSIONS) for number, path in enumerate(libraries)],
         [Package(f"{path}/cmd/tool", VERSIONS) for path in tools],
     )

@@ -33,7 +33,7 @@ COPY_TIME: Final = 120.0  # Seconds for which everyone is online after the day's
 STEPS: Final = 17  # Enough for each kind of work to come up.
 FIRST_WAIT_TARGET: Final = 5.0  # Seconds that a member's first command may wait for dead hosts.
 LATER_WAIT_TARGET: Final = 1.0
-_LATE_STEPS: Final = 2
+_LATE_STEPS: Final = 4
 _COMPLETION: Final = "the day runs to its end"
 
 

@@ -176,6 +176,8 @@ def open_site(base: Path, catalog: Catalog, programs: Programs) -> Iterator[Site
         running_upstream(lab, catalog.modules, environ) as upstream,
     ):
         lab.router.run("nft", _HOME_FIREWALL)
+        # A bridge otherwise takes the address of one of its ports, and changes it when that laptop leaves.
+        lab.router.run("ip", "link", "set", "room", "address", "02:00:00:00:00:01")
         machines = {}
         for name, host in zip(names, lab.hosts, strict=True):
             checkout = programs.checkouts.get(name, programs.checkouts[MEMBERS[0]])
