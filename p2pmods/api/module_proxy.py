@@ -26,6 +26,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.httpd.message import prerender
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import Pin, SourceKind
+from p2pmods.upstream.prefix_search import is_redundant_probe
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -171,6 +172,7 @@ class ModuleProxyApi:
                 query = None
             case QueryRoute(path, query):
                 pass
+        cached_only = cached_only or await is_redundant_probe(path, only_if_nested=True)
         try:
             return await self._version_lists.is_package(path, query, cached_only=cached_only)
         except (StoreError, ZipRefused, OSError):

@@ -21,6 +21,8 @@ class SearchLimits:
     prefetch_home_timeout: float = 2.0
     # The upstream's head start for a metadata file, before providers are asked too.
     upstream_head_start: float = 10.0
+    # How long a prefix probe waits for peers after the upstream has failed, if another module has the package.
+    redundant_probe_timeout: float = 1.0
     # The teammates' head start for a private zip that may come over a VPN, before its origin is asked too.
     vpn_head_start: float = 0.5
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing

@@ -22,7 +22,7 @@ import trio
 
 from p2pmods.concurrency.request_context import is_command_offline
 from p2pmods.concurrency.singleflight import SharedWork
-from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.concurrency.waiting_clients import current_waiters, has_waiting_client
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.fetch.bucket_modules import PlaceholderInfo
@@ -350,14 +350,25 @@ class Search:
         """Request metadata from any peer that has it.
 
         This is skipped if the upstream answered "not found". The "not found" of GOPROXY=off does not count, because
-        no server sent it.
+        no server sent it. A redundant prefix probe gets little time, because some peers may be unreachable too.
         """
         is_not_found = isinstance(self._upstream_error, NotFound) and not self._sources.upstream.is_offline
         if self._is_zip or is_not_found or (peers := self._directory_peers()) is None:
             return None
-        with suppress(SourceError):
-            return await peers.metadata_from_any_peer(self._key)
-        return None
+        found = None
+
+        async def stop_if_redundant() -> None:
+            await trio.sleep(self.limits.redundant_probe_timeout)
+            if await is_redundant_probe(self._key.module.path):
+                tasks.cancel_scope.cancel()
+
+        async with open_tasks() as tasks:
+            if self._key.kind is FileKind.INFO and isinstance(self._upstream_error, Unavailable):
+                tasks.start_soon(stop_if_redundant)
+            with suppress(SourceError):
+                found = await peers.metadata_from_any_peer(self._key)
+            tasks.cancel_scope.cancel()
+        return found
 
     async def end_if_redundant(self) -> None:
         """Rule out another attempt at an unresponsive upstream for an `.info` file that `go` can do without.

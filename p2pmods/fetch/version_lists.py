@@ -211,18 +211,21 @@ class VersionLists:
     async def find_copy(self, import_path: str, query: str | None) -> str | None:
         """Return the path of the available module that provides `import_path` at `query`, or None."""
         with suppress(OSError, StoreError, ZipRefused):
-            if await self._is_available(import_path, query):
-                return import_path
-            if await self.is_package(import_path, query, cached_only=False):
-                for parent in module_path_prefixes(import_path):
-                    if await self._is_available(parent, query):
-                        return parent
+            for cached_only in (True, False):  # A teammate that has just gone offline delays a query by seconds.
+                if await self._is_available(import_path, query, cached_only=cached_only):
+                    return import_path
+                if await self.is_package(import_path, query, cached_only=cached_only):
+                    for parent in module_path_prefixes(import_path):
+                        if await self._is_available(parent, query, cached_only=cached_only):
+                            return parent
         return None
 
-    async def _is_available(self, path: str, query: str | None) -> bool:
+    async def _is_available(self, path: str, query: str | None, *, cached_only: bool) -> bool:
         """Return whether this machine or another has the version of `path` that `query` names, or any version."""
         if self._choose(path, query, (await self._find_known(path, ())).available) is not None:
             return True
+        if cached_only:
+            return False
         return self._choose(path, query, (await self._find_known_for(path, query)).available) is not None
 
     async def _find_known_for(self, path: str, query: str | None) -> _Known:

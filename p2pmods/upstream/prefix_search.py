@@ -138,10 +138,13 @@ def current_probe(url: str) -> PrefixProbe | None:
     return probe if probe is not None and url == f"{escape_path(probe.path)}/{probe.endpoint}" else None
 
 
-async def is_redundant_probe(path: str) -> bool:
-    """Return whether the request for module `path` is a probe in a search that a copy of another one answers."""
+async def is_redundant_probe(path: str, *, only_if_nested: bool = False) -> bool:
+    """Return whether the request for module `path` is a probe in a search that a copy of another one answers.
+
+    With `only_if_nested`, that module's path must be longer, in which case `go` ignores any failure of the probe.
+    """
     probe = _current.get()
-    return probe is not None and probe.path == path and await probe.is_redundant()
+    return probe is not None and probe.path == path and await probe.is_redundant(only_if_nested=only_if_nested)
 
 
 class PrefixProbe:
@@ -215,13 +218,14 @@ class PrefixProbe:
         assert error is not None
         raise error
 
-    async def is_redundant(self) -> bool:
+    async def is_redundant(self, *, only_if_nested: bool) -> bool:
         """See `is_redundant_probe`."""
         if self._find_copy is None or self._search.is_dependency(self.path, self._version):
             return False
         await trio.sleep_until(self._all_arrived)
         for import_path in self._import_paths() or {self.path}:
-            if await self._find_copy(import_path, self._version) in (None, self.path):
+            found = await self._find_copy(import_path, self._version)
+            if found is None or found == self.path or (only_if_nested and len(found) < len(self.path)):
                 return False
         return True
 

@@ -7,11 +7,14 @@ from functools import partial
 from random import Random
 
 import pytest
+import trio
 
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
+from p2pmods.mesh.directory.neighbor_queries import NeighborVersions
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.manifest import ANY_SIGNER
 from tests.api.test_go_sessions import go, project
@@ -111,6 +114,26 @@ async def test_search_for_a_nested_module_does_not_wait_for_the_missing_zip_of_i
     async with world.node(offline=True) as node:
         result = await go(node, project(world, []), f"get {nested.path}/sub")
     assert f"downloading {WIDGET.path} " not in result.stderr.decode()
+
+
+@pytest.mark.go
+async def test_search_for_a_cached_package_does_not_wait_for_unreachable_teammates(world, cluster, monkeypatch):
+    publish_tool(world, WIDGET)
+    ann = await start(cluster, "ann")
+    assert [(await ann.file(WIDGET, kind)).status_code for kind in ("info", "mod", "zip")] == [200] * 3
+    await ann.wait_proven()
+    await cluster.stop(ann)
+    ann = await start(cluster, "ann", await start(cluster, "bob", offline=True), offline=True)
+
+    async def never_respond(*_arguments):
+        await trio.sleep_forever()
+
+    async def list_only_the_module(_self, path):
+        return [] if path == WIDGET.path else await never_respond()
+
+    monkeypatch.setattr(LookupClient, "metadata_from_anyone", never_respond)
+    monkeypatch.setattr(NeighborVersions, "ask", list_only_the_module)
+    await go(ann, project(world, []), f"get {WIDGET.path}/sub@{WIDGET.version}")
 
 
 async def test_lookups_see_copies_and_pin_nothing(world, cluster):
