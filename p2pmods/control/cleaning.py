@@ -23,7 +23,6 @@ from p2pmods.upstream.errors import PolicyRefusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from pathlib import Path
 
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.control.store_commands import StoreCommands
@@ -42,8 +41,9 @@ PROBE_TIMEOUT: Final = 10.0  # seconds
 def clean(commands: StoreCommands, teams: Iterable[PrivateSwarm]) -> CleanReport:
     """Evict zips and return `clean --json`. Call it in a trio worker thread. Raises StoreError."""
     store, projects = commands.store, commands.projects.projects
+    commands.projects.follower.check_trees()  # A go.sum may have changed a moment ago.
     own = {need.name for project in projects.all() for need in (*project.needs(projects.platforms), *project.rest)}
-    announced = _needed_by_teams(store.data, teams)
+    announced = _needed_by_teams(commands, teams)
     uploads = store.bucket_queue.zips() if commands.writes_to_bucket else {}
     report = empty_report()
     unneeded = []
@@ -111,11 +111,12 @@ def _none() -> TrafficReport:
     return {"files": 0, "bytes": 0}
 
 
-def _needed_by_teams(data: Path, teams: Iterable[PrivateSwarm]) -> set[str]:
-    """Return the names of the files that any member has announced, whether or not others have copies too."""
+def _needed_by_teams(commands: StoreCommands, teams: Iterable[PrivateSwarm]) -> set[str]:
+    """Return the names of the files that any member has announced, or that this node is about to announce."""
     names = set[str]()
     for team in teams:
-        for item in read_catalogs(data, Swarm(team.name, team.secret)).sets.values():
+        names |= trio.from_thread.run(commands.projects.used_files.names)
+        for item in read_catalogs(commands.store.data, Swarm(team.name, team.secret)).sets.values():
             names.update(need.name for need in item.needs)
     return names
 

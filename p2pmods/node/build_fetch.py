@@ -76,6 +76,7 @@ def build_fetch(
     local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
     projects = Projects(config.data, time.time, limits.projects)
+    used_files = UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects)
     withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
     projects.on_changed = withdrawals.update_alarms
     policy_check = PolicyCheck(
@@ -141,9 +142,9 @@ def build_fetch(
         local_files=local_files,
         failures=failures,
         projects=projects,
-        used_files=UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects),
+        used_files=used_files,
         project_reports=ProjectReports(
-            projects, Follower(projects, context.environ, limits.projects), store, local_files
+            projects, Follower(projects, context.environ, limits.projects), used_files, store, local_files
         ),
         policy_check=policy_check,
         withdrawals=withdrawals,

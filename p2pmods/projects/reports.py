@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey, ModuleVersion
     from p2pmods.projects.follower import Follower
     from p2pmods.projects.registry import KnownProject, Projects
+    from p2pmods.projects.used_files import UsedFiles
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.reports.projects import (
         CopiesReport,
@@ -35,9 +36,12 @@ class ProjectReports:
     ready on this machine.
     """
 
-    def __init__(self, projects: Projects, follower: Follower, store: Store, local_files: LocalFiles) -> None:
+    def __init__(
+        self, projects: Projects, follower: Follower, used_files: UsedFiles, store: Store, local_files: LocalFiles
+    ) -> None:
         self.projects = projects
         self.follower = follower
+        self.used_files = used_files
         self.inventory = Inventory(store)
         self.copies: Callable[[KnownProject, bool], CopiesReport | None] = lambda _project, _is_ready: None
         self.replication: Callable[[], ReplicationReport | None] = lambda: None

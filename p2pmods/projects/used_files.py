@@ -73,6 +73,7 @@ class UsedFiles:
         self._module_cache = module_cache
         self._clock = clock
         self._limits = limits
+        self._updating = trio.Lock()
         self._seen: dict[str, KnownProject] = {}
         self._withheld: frozenset[str] = frozenset()
         self._days: Mapping[tuple[Caller, Need], int] | None = None  # It is replaced, never changed.
@@ -96,8 +97,14 @@ class UsedFiles:
 
     def recent(self) -> list[tuple[Caller, Need]]:
         """Return the uses that teammates may learn of, the most recent first. Blocks."""
-        if not self.is_recording:
-            return []
+        return self._recent() if self.is_recording else []
+
+    async def names(self) -> set[str]:
+        """Return the names of the recently used files, including those that were served a moment ago."""
+        await self.update()
+        return {need.name for _, need in await trio.to_thread.run_sync(self._recent)}
+
+    def _recent(self) -> list[tuple[Caller, Need]]:
         self._projects.all()  # This reads which projects are withheld.
         days = self._still_valid(self._load())
         return sorted(days, key=lambda use: -days[use])
@@ -127,8 +134,9 @@ class UsedFiles:
         built = [project for name, project in self._seen.items() if before.get(name) is not project]
         withheld, self._withheld = self._withheld, self._projects.withheld
         has_news = served or tools or built or withheld != self._withheld
-        if has_news and self.is_recording:
-            await trio.to_thread.run_sync(self._add, served, tools, built)
+        async with self._updating:
+            if has_news and self.is_recording:
+                await trio.to_thread.run_sync(self._add, served, tools, built)
 
     def _take_finished_tools(self) -> set[tuple[Caller, str]]:
         tools = set[tuple[Caller, str]]()

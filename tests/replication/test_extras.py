@@ -10,10 +10,9 @@ import pytest
 from p2pmods.config.values import DiskLimit
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.store.limits import StoreLimits
-from p2pmods.team.roster import catalogs_path
 from simulations.virtual.git_repos import GitHost
 from tests.api.test_go_sessions import go
-from tests.mesh.test_manifests import LIB, TEAM
+from tests.mesh.test_manifests import LIB
 from tests.mesh.transfer.test_by_hash import command, go_sum
 from tests.polling import wait_until
 from tests.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
@@ -82,12 +81,12 @@ async def test_metadata_outside_go_sum_is_copied_but_nothing_from_a_local_projec
     await wait_until(lambda: not catalogs_of(bob).members[ann.node_id].announcement.sets)
 
 
-async def test_clean_keeps_what_this_machine_has_announced(world, cluster):
+async def test_clean_keeps_a_used_file_even_before_it_is_announced(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=3600))
     world.publish()
     ann = await start(cluster, "ann")
     await ann.file(WIDGET, "zip")
-    saved = catalogs_path(ann.node.config.data, TEAM.name)
-    await wait_until(lambda: saved.exists() and f"{WIDGET}.zip" in saved.read_text())
+    await ann.wait_proven()
     assert (await ann.control("POST", "clean", {}))["team"]["files"] == 1
 
 

@@ -34,6 +34,7 @@ from p2pmods.projects.follower import Follower
 from p2pmods.projects.limits import ProjectLimits
 from p2pmods.projects.registry import Projects
 from p2pmods.projects.reports import ProjectReports
+from p2pmods.projects.used_files import UsedFiles
 from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.system.state_files import BrokenFile
@@ -115,10 +116,11 @@ class _DirectoryState:
         local_files = local_files_in(store, config)
         projects = Projects(self.data, time.time, ProjectLimits())
         follower = Follower(projects, os.environ, ProjectLimits())
+        used_files = UsedFiles(self.data, projects, None, time.time, ProjectLimits())
         commands = StoreCommands(
             store,
             local_files,
-            ProjectReports(projects, follower, store, local_files),
+            ProjectReports(projects, follower, used_files, store, local_files),
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,
