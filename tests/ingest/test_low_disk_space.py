@@ -56,7 +56,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
 
 
 @pytest.fixture
-def deleted_files() -> Iterator[Callable[[], set[str]]]:
+def deleted_files(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], set[str]]]:
     """List the deleted files that the test left open. The garbage collector is off, as it may not run for hours."""
     if sys.platform != "linux":
         pytest.skip("needs /proc")
@@ -70,6 +70,7 @@ def deleted_files() -> Iterator[Callable[[], set[str]]]:
         return found
 
     before = open_deleted_files()
+    monkeypatch.setattr(write_behind, "COLLECT_DELAY", math.inf)
     gc.disable()
     yield lambda: open_deleted_files() - before
     gc.enable()
@@ -226,9 +227,8 @@ async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_after
 
 
 async def test_no_temporary_file_stays_open_after_a_miss_in_the_module_cache(
-    world: World, disk: Disk, deleted_files: Callable[[], set[str]], monkeypatch: pytest.MonkeyPatch
+    world: World, disk: Disk, deleted_files: Callable[[], set[str]]
 ) -> None:
-    monkeypatch.setattr(write_behind, "COLLECT_DELAY", math.inf)
     world.publish(text=noise(WHOLE))
     async with world.node(**world.meshed(), module_cache=str(world.directory / "modcache")) as node:
         disk.low.add(node.node.config.data)

@@ -205,7 +205,7 @@ class _PieceTransfer:
             client.links.node_id, self._list, buffer, received, client.records.learn, client.entropy, client.limits
         )
         self._picker = self._machine.picker
-        self._source = PieceSource(self._machine.offer, buffer.storage.read, buffer.gate, on_follower=self._add)
+        self._source = PieceSource(self._machine.offer, buffer.storage.read, buffer.gate)
         self._followed: dict[str, trio.CancelScope] = {}
         self._scopes: dict[int, trio.CancelScope] = {}  # the cancel scope of each request in flight
         self._changed = trio.lowlevel.ParkingLot()
@@ -217,6 +217,7 @@ class _PieceTransfer:
         self._is_aborted = False
 
     async def download(self, sources: Sequence[str]) -> list[str]:
+        self._source.on_follower = self._add
         self._client.piece_sources.add(self._source)
         for node in sources:
             self._machine.add(node)
@@ -240,6 +241,8 @@ class _PieceTransfer:
             self._progress.unpark_all()
             self._source.stop("download stopped")
             raise
+        finally:
+            self._source.on_follower = None  # The source outlives this transfer, whose callbacks keep files open.
         return self._result
 
     async def join(

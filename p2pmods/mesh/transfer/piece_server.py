@@ -103,7 +103,8 @@ class PieceServer:
             return
         try:
             source.changed()
-            source.on_follower(call.peer)
+            if source.on_follower is not None:
+                source.on_follower(call.peer)
             async with open_tasks() as nursery:
                 if offer.distribution is not None:
                     nursery.start_soon(self._follow_back, source, call.peer)

@@ -49,22 +49,15 @@ class PieceSource:
     """The bytes behind a piece `offer`, and the tasks waiting to announce its changes.
 
     Nothing is sent unless `gate` is open. `read_at(offset, length)` reads the bytes until `use_descriptor` is called;
-    it may raise OSError, StoreError or PieceSourceStopped. `on_follower` is called for each new follower.
+    it may raise OSError, StoreError or PieceSourceStopped. `on_follower`, if set, is called for each new follower.
     """
 
-    def __init__(
-        self,
-        offer: PieceOffer,
-        read_at: Callable[[int, int], bytes],
-        gate: StreamingGate,
-        *,
-        on_follower: Callable[[str], None] = lambda _node: None,
-    ) -> None:
+    def __init__(self, offer: PieceOffer, read_at: Callable[[int, int], bytes], gate: StreamingGate) -> None:
         self.offer = offer
         self.pieces = offer.pieces
         self.last_used = trio.current_time()
         self.is_arriving = True  # whether the object is still arriving
-        self.on_follower = on_follower
+        self.on_follower: Callable[[str], None] | None = None
         self._read_at: Callable[[int, int], bytes] | None = read_at
         self._gate = gate
         self._descriptor: int | None = None
