@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import difflib
 import os
-import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -12,6 +10,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.team import administered_team, labels, print_delivery, require_admin
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
+from p2pmods.cli.policy_file import print_difference, print_policy, read_policy_file, restore_lines
 from p2pmods.cli.team_plan import choose_team, team_to_accept
 from p2pmods.cli.terminal.output import echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config.joined_swarms import no_administrator_error, read_memberships
@@ -20,7 +19,7 @@ from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.control.team_health import membership_problems
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.policy.rule_warnings import rule_warnings
-from p2pmods.policy.team_policy import MAX_POLICY_SIZE, parse_policy
+from p2pmods.policy.team_policy import parse_policy
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -44,34 +43,26 @@ def show(name: str | None, data: Path | None) -> None:
     text = report.get("policy_text", "")
     state = "is" if text.strip() else "is empty. It was"
     echo_err(f"The policy of team {team.name} {state} set by {printable(membership['policy']['author'])}.")
-    for line in _lines(text):
-        print(line)
+    print_policy(text)
     for problem in problems:
         warn(str(problem))
 
 
-def _lines(text: str) -> list[str]:
-    """Return the lines of a policy. TOML forbids ASCII control characters, but a comment may have others."""
-    lines = text.replace("\r\n", "\n").removesuffix("\n").split("\n") if text else []
-    return ["".join(c if c.isprintable() or c == "\t" else "?" for c in line) for line in lines]
-
-
 def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
     """Replace the policy with `file`, after showing the difference and the projects that it affects."""
-    text, policy = _read_policy(file)
+    text = read_policy_file(file)
     directory = data_directory(data)
     with administered_team(name, data) as (node, report):
         require_admin(report, "set the policy")
         route, old = f"teams/{report['name']}", report.get("policy_text", "")
+        text = restore_lines(text, old)
+        policy = _parse(text, file)
         if text == old and not (report["membership"] and report["membership"]["policy_problem"]):
             echo("The team already has this policy.")
             return
         added = subtract_patterns(policy.private, parse_policy(old).private)
         reject_public_patterns(directory, added, os.environ)
-        for line in difflib.unified_diff(
-            _lines(old), _lines(text), "current policy", printable(str(file)), lineterm=""
-        ):
-            print(line)
+        print_difference(old, text, file)
         config = load_settings({"data": str(directory)}, show_notices=False)
         for warning in rule_warnings(replace(config, deny=policy.deny, allow=policy.allow)):
             warn(str(warning))
@@ -85,13 +76,9 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
         print_messages([f"hint: to share {added}, run `{accept_command}` on each machine, including this one"])
 
 
-def _read_policy(file: Path) -> tuple[str, TeamPolicy]:
+def _parse(text: str, file: Path) -> TeamPolicy:
     try:
-        with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
-            text = stream.read(MAX_POLICY_SIZE + 4).decode("utf-8-sig", "replace")
-        return text, parse_policy(text)
-    except OSError as error:
-        raise UserError(f"cannot read {printable(str(file))}: {error.strerror or error}") from error
+        return parse_policy(text)
     except ValueError as error:
         raise UserError(f"invalid policy in {printable(str(file))}: {printable_problem(str(error))}") from error
 

@@ -101,7 +101,7 @@ async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consen
         ("private = 'github.com'", "matches public modules"),
         (rule * 10_000, "larger than"),
         ("deny = [" + "{module='a.b'}," * 10_000 + "]", "10,000 rules"),
-        ("\0\xff", "invalid TOML"),
+        ("\0\xff", "cannot parse"),
     ):
         file.write_text(text)
         done = await ann.run("team", "policy", "set", str(file), "--yes")
@@ -112,6 +112,8 @@ async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consen
     output = await ann.set_up("team", "policy", "set", str(file))
     assert all(part in output for part in ("+[[deny]]", f"  {GREET}", "sent to 1 online teammate"))
     assert await succeeds(bob, "team", "policy") == text
+    file.write_text(text, "utf-16", newline="\r\n")
+    assert "already has" in await succeeds(ann, "team", "policy", "set", str(file))
     assert "policy accept" in (await bob.run("status")).out
     assert "git.corp.example" not in bob.goenv.read_text()
     await bob.set_up("team", "policy", "accept")
