@@ -26,11 +26,22 @@ MAX_FILE_SIZE: Final = 16 << 20  # bytes
 
 
 @dataclass(frozen=True, slots=True)
+class SavedPolicy:
+    """A policy that this release can parse, and a description of who set it. Raises ValueError."""
+
+    text: str
+    author: str
+
+    def __post_init__(self) -> None:
+        parse_policy(self.text)
+
+
+@dataclass(frozen=True, slots=True)
 class SavedDocument:
     """The encoded `entries` of the team `name`, and the `secret` that they name, if this node has it.
 
-    `text` is the latest policy that this release could parse, and `author` describes who set it. `removed` has the
-    keys whose signatures no longer count.
+    All of the `policies` apply. There are several if administrators have set them concurrently, and `text` then
+    combines them, for display and for older releases. `removed` has the keys whose signatures no longer count.
     """
 
     name: str
@@ -38,7 +49,7 @@ class SavedDocument:
     entries: bytes = field(repr=False)
     secret: bytes | None = field(repr=False)
     text: str
-    author: str
+    policies: tuple[SavedPolicy, ...]
     removed: frozenset[str]
 
     @property
@@ -46,13 +57,18 @@ class SavedDocument:
         return parse_policy(self.text)
 
     @property
-    def source(self) -> str:
-        """Where the policy's settings come from, for messages."""
-        return f"the policy of team {self.name}, set by {self.author}"
+    def author(self) -> str:
+        return " and ".join(dict.fromkeys(item.author for item in self.policies))
+
+    @property
+    def applied(self) -> list[tuple[TeamPolicy, str]]:
+        """Each of the policies, and where it comes from, for messages."""
+        source = f"the policy of team {self.name}, set by"
+        return [(parse_policy(item.text), f"{source} {item.author}") for item in self.policies]
 
     def write(self, data: Path) -> None:
         """Save the document, readable only by its owner. Raises OSError."""
-        table = {
+        table: dict[str, object] = {
             "id": self.team_id.hex(),
             "secret": None if self.secret is None else self.secret.hex(),
             "policy": self.text,
@@ -60,6 +76,8 @@ class SavedDocument:
             "removed": sorted(self.removed),
             "entries": base64.b64encode(self.entries).decode(),
         }
+        if len(self.policies) > 1:
+            table["policies"] = [[item.text, item.author] for item in self.policies]
         (data / DIRECTORY).mkdir(mode=0o700, exist_ok=True)
         write_private_json(document_path(data, self.name), table)
 
@@ -76,8 +94,11 @@ def read_document(data: Path, team: PrivateSwarm) -> SavedDocument | None:
             return None
         secret = None if saved["secret"] is None else bytes.fromhex(saved["secret"])
         entries, removed = base64.b64decode(saved["entries"]), frozenset(map(str, saved["removed"]))
-        parse_policy(saved["policy"])
-        return SavedDocument(team.name, team_id, entries, secret, saved["policy"], str(saved["author"]), removed)
+        combined = SavedPolicy(saved["policy"], str(saved["author"]))
+        policies = tuple(SavedPolicy(text, str(author)) for text, author in saved.get("policies", ()))
+        if not policies and combined.author:
+            policies = (combined,)
+        return SavedDocument(team.name, team_id, entries, secret, combined.text, policies, removed)
 
     hint = "start the node while a teammate is online, and it gets a new copy"
     return read_json(document_path(data, team.name), MAX_FILE_SIZE, parse, hint=hint) if team.team_id else None

@@ -1,12 +1,14 @@
 """Determine which private module paths are shared with which team.
 
 A path belongs to the first joined team whose patterns match it, unless an explicit `private` setting also matches it.
-In a team with an administrator, the team's policy must list the path too.
+In a team with an administrator, the team's policy must list the path too. While concurrent policies apply, a path
+is hidden from peers if any of them lists it, and shared only if all of them do.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import TYPE_CHECKING
 
 from p2pmods.config.team_document import read_documents
@@ -42,12 +44,12 @@ class SharedPaths:
     """The private paths that this node's teams share.
 
     `swarms` are in the order in which they were joined. `excluded` is the explicit `private` setting, whose paths are
-    shared with no team. `policies` has the private patterns in each team's policy, if the node has it.
+    shared with no team. `policies` has the private patterns in each team's policies, if the node has them.
     """
 
     excluded: Patterns = NO_PATTERNS
     swarms: tuple[PrivateSwarm, ...] = ()
-    policies: Mapping[bytes, Patterns] = field(default_factory=dict)  # by the team's ID
+    policies: Mapping[bytes, tuple[Patterns, ...]] = field(default_factory=dict)  # by the team's ID
 
     @classmethod
     def from_config(
@@ -59,17 +61,19 @@ class SharedPaths:
         """
         is_explicit, swarms = not config.origins["private"].startswith("go env"), tuple(swarms)
         documents = read_documents(config.data, swarms).values() if documents is None else documents
-        policies = {saved.team_id: saved.policy.private for saved in documents}
+        policies = {
+            saved.team_id: tuple(policy.private for policy, _ in saved.applied) or (NO_PATTERNS,)
+            for saved in documents
+        }
         return cls(config.private if is_explicit else NO_PATTERNS, swarms, policies)
 
     def is_proposed(self, path: str) -> bool:
         """Return whether a team's policy calls `path` private, whether or not the user has accepted that."""
-        return any(patterns.matches(path) for patterns in self.policies.values())
+        return any(patterns.matches(path) for listed in self.policies.values() for patterns in listed)
 
     def shared_with(self, team: PrivateSwarm) -> Patterns:
         """Return the patterns that the user and the team's policy both want to share."""
-        listed = self.policies.get(team.team_id)
-        return team.patterns if listed is None else intersect_patterns(team.patterns, listed)
+        return reduce(intersect_patterns, self.policies.get(team.team_id, ()), team.patterns)
 
     def matches(self, path: str) -> bool:
         """Return whether the patterns of any team make `path` private."""
@@ -80,7 +84,7 @@ class SharedPaths:
         if self.excluded.matches(path):
             return None
         for swarm in self.swarms:
-            if swarm.patterns.matches(path) and self.policies.get(swarm.team_id, swarm.patterns).matches(path):
+            if all(patterns.matches(path) for patterns in (swarm.patterns, *self.policies.get(swarm.team_id, ()))):
                 return swarm.setting
         return None
 

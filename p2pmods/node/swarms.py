@@ -442,7 +442,7 @@ class Swarms:
         shared = SharedPaths.from_config(self._config, self._memberships.all_teams, documents)
         if shared != self._privacy.shared:
             self._privacy.set_shared(shared)
-        policies = [(saved.team_id, saved.text, saved.author, saved.removed) for saved in documents]
+        policies = [(saved.team_id, saved.text, saved.policies, saved.removed) for saved in documents]
         if self._rules is not None and policies != self._policies:  # Most changes to a document do not affect them.
             self._rules.set_teams(TeamRestrictions.of(documents))
         self._policies = policies

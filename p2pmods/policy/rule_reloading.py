@@ -41,7 +41,7 @@ class TeamRestrictions:
     @classmethod
     def of(cls, documents: Iterable[SavedDocument]) -> TeamRestrictions:
         documents = list(documents)
-        policies = [(saved.policy, saved.source) for saved in documents]
+        policies = [item for saved in documents for item in saved.applied]
         return cls(
             tuple(Rules(policy.deny, policy.allow, source=f"from {source}") for policy, source in policies),
             *max(((policy.cooldown, source) for policy, source in policies), default=(0, "")),

@@ -54,10 +54,10 @@ class Rule:
         """Return the rule in short, with only these of its patterns."""
         return f"{'exactly ' * self.exact}{patterns} {self.versions.text}".rstrip()
 
-    def to_toml(self) -> str:
-        """Return the rule's keys and values on one line."""
+    def to_toml(self, separator: str = ", ") -> str:
+        """Return the rule's keys and values, by default on one line."""
         values = zip(_KEYS, (",".join(self.patterns), self.exact, self.versions.text, self.reason), strict=True)
-        return ", ".join(f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values if value)
+        return separator.join(f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values if value)
 
 
 def parse_rules(raw: object) -> tuple[Rule, ...]:
@@ -246,8 +246,12 @@ class Rules:
         return f"{reason} ({cause})" if reason else cause
 
 
+def has_wildcard(pattern: str) -> bool:
+    return _WILDCARDS.search(pattern) is not None
+
+
 def _may_overlap(one: str, other: str) -> bool:
     """Return whether a path element may match both of these elements of patterns."""
-    if _WILDCARDS.search(one):
-        return bool(_WILDCARDS.search(other)) or _compile(one).matches(other)
+    if has_wildcard(one):
+        return has_wildcard(other) or _compile(one).matches(other)
     return _compile(other).matches(one)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import tomllib
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, reduce
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.team_patterns import NO_PATTERNS, parse_team_patterns
+from p2pmods.config.team_patterns import NO_PATTERNS, join_patterns, parse_team_patterns
 from p2pmods.config.values import parse_cooldown, parse_patterns_text
 from p2pmods.errors import printable
+from p2pmods.policy.rule_intersection import intersect_allowed
 from p2pmods.policy.rules import parse_rules
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from p2pmods.gomod.patterns import Patterns
     from p2pmods.policy.rules import Rule
@@ -39,7 +41,7 @@ class TeamPolicy:
     allow: tuple[Rule, ...] = ()
 
 
-@lru_cache(4)
+@lru_cache(16)
 def parse_policy(text: str) -> TeamPolicy:
     """Parse a policy, which has the syntax of config.toml. Raises ValueError, which may have a hint."""
     if len(text.encode()) > MAX_POLICY_SIZE:
@@ -60,3 +62,25 @@ def parse_policy(text: str) -> TeamPolicy:
     if (count := len(policy.deny) + len(policy.allow)) > MAX_RULES:
         raise ValueError(f"it has {count:,} rules, more than {MAX_RULES:,}{_FEWER_RULES}")
     return policy
+
+
+def strictest_text(texts: Sequence[str]) -> str:
+    """Return one policy that denies every version that any of `texts` denies, and has all of their private paths.
+
+    Raises ValueError if a text is invalid, or if the result would exceed a limit.
+    """
+    policies = [parse_policy(text) for text in texts]
+    if len(set(policies)) == 1:
+        return texts[-1]
+    settings = ["# Policies that were set concurrently, combined."]
+    if private := join_patterns(*(policy.private for policy in policies)):
+        settings.append(f"private = {json.dumps(str(private))}")
+    if cooldown := max(policy.cooldown for policy in policies):
+        settings.append(f'cooldown = "{cooldown}d"')
+    deny = [rule for policy in policies for rule in policy.deny]
+    allow = reduce(intersect_allowed, (policy.allow for policy in policies), list["Rule"]())
+    tables = ["[[deny]]\n" + rule.to_toml("\n") for rule in deny]
+    tables += ["[[allow]]\n" + rule.to_toml("\n") for rule in allow]
+    combined = "\n\n".join(["\n".join(settings), *dict.fromkeys(tables)]) + "\n"
+    parse_policy(combined)
+    return combined

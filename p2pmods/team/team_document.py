@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
 from p2pmods.config.machine_labels import node_label
-from p2pmods.config.team_document import SavedDocument, document_path
+from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path
 from p2pmods.errors import MalformedData, UserError, problem_of
-from p2pmods.policy.team_policy import parse_policy
+from p2pmods.policy.team_policy import strictest_text
 from p2pmods.problems import Problem
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.team.document import Document
@@ -59,11 +58,7 @@ class TeamDocument:
     @property
     def policy_problem(self) -> str | None:
         """Why this release cannot apply the latest policy, or None if it does."""
-        try:
-            parse_policy("" if (policy := self.current.policy) is None else policy.body.text)
-        except ValueError as error:
-            return Problem.parse(str(error)).text
-        return None
+        return _parse_policies(self.current)[1]
 
     async def edit(self, change: Callable[[Document], Document], secret: bytes | None = None) -> None:
         """Make a change of this node's own, which has no effect unless it can be saved. Raises UserError."""
@@ -99,17 +94,17 @@ class TeamDocument:
         # A key whose admission a removal has voided has no seat, so only this node knows that it was once trusted.
         known = {*document.seats, *self.current.seats, *(() if self.saved is None else self.saved.removed)}
         removed = frozenset(node for node in known if not document.may_sign(node))
-        saved = SavedDocument(
-            self.name, self.team_id, encode_entries(document.entries.values()), secret, "", "", removed
-        )
-        if document.policy is None:
-            return saved
-        policy = document.policy.body
+        policies, problem = _parse_policies(document)
+        if (
+            problem and self.saved is not None
+        ):  # A newer release may have written it. The previous ones stay in effect.
+            policies = tuple(dict.fromkeys((*self.saved.policies, *policies)))
         try:
-            parse_policy(policy.text)
-        except ValueError:  # A newer release may have written it. The previous policy stays in effect.
-            return saved if self.saved is None else replace(saved, text=self.saved.text, author=self.saved.author)
-        return replace(saved, text=policy.text, author=node_label(policy.author, {policy.author: policy.name}))
+            text = strictest_text([item.text for item in policies] or [""])
+        except ValueError:  # They do not fit into one policy, but they all apply.
+            text = policies[-1].text
+        entries = encode_entries(document.entries.values())
+        return SavedDocument(self.name, self.team_id, entries, secret, text, policies, removed)
 
     def _write(self, saved: SavedDocument, count: int) -> None:
         if len(saved.entries) > MAX_DOCUMENT or count > MAX_ENTRIES:
@@ -130,6 +125,19 @@ class TeamDocument:
             policy = new.policy.body
             self.audit.team_changed(self.name, "policy", policy.author, policy.name, id=new.policy.id.hex())
             log.info("the team's policy has changed", team=self.name, by=policy.author)
+
+
+def _parse_policies(document: Document) -> tuple[tuple[SavedPolicy, ...], str | None]:
+    """Return the effective policies that this release can parse, and why it cannot parse another one."""
+    policies = []
+    problem = None
+    for signed in filter(None, [document.policy]):
+        body = signed.body
+        try:
+            policies.append(SavedPolicy(body.text, node_label(body.author, {body.author: body.name})))
+        except ValueError as error:
+            problem = Problem.parse(str(error)).text
+    return tuple(policies), problem
 
 
 def _member_changes(old: Document, new: Document) -> Iterator[tuple[str, str]]:

@@ -82,14 +82,12 @@ def _team_settings(config: Config) -> list[tuple[str, str, str, str, Sequence[Ru
     """Return what the teams' policies add: the team, the setting, its value, its source and its rules."""
     found: list[tuple[str, str, str, str, Sequence[Rule]]] = []
     with suppress(UserError):  # `_swarms` warns of it.
-        for saved in read_documents(config.data, read_memberships(config).all_teams).values():
-            policy = saved.policy
+        documents = read_documents(config.data, read_memberships(config).all_teams)
+        for name, policy, source in ((name, *item) for name, saved in documents.items() for item in saved.applied):
             values = {"private": str(policy.private), "cooldown": f"{policy.cooldown}d" if policy.cooldown else ""}
             rules = {"deny": policy.deny, "allow": policy.allow}
             values |= {key: plural(len(items), "rule") for key, items in rules.items() if items}
-            found += [
-                (saved.name, key, text, saved.source, rules.get(key, ())) for key, text in values.items() if text
-            ]
+            found += [(name, key, text, source, rules.get(key, ())) for key, text in values.items() if text]
     return found
 
 
