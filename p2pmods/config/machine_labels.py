@@ -79,22 +79,26 @@ def node_label(node: str, names: Mapping[str, str]) -> str:
     return f"{names[node]} ({short_id(node)})" if names.get(node) else short_id(node)
 
 
-def find_member(text: str, names: Mapping[str, str]) -> str:
-    """Return the one ID in `names` that `text` refers to, by its name or by a prefix. Raises UserError.
+def matching_members(text: str, names: Mapping[str, str]) -> list[str]:
+    """Return the IDs in `names` that `text` refers to, by a prefix or else by their name.
 
-    A machine chooses its own name, so an ID that is as long as those shown to users has priority.
+    A machine chooses its own name, so an ID has priority. A prefix must be as long as those shown to users, because a
+    shorter one may be a mistyped name, or the name of a machine that is no longer in the team.
     """
     wanted = text.strip().casefold()
-    by_id = [node for node in names if wanted and node.startswith(wanted)]
-    by_name = [node for node, name in names.items() if wanted and name.casefold() == wanted]
-    found = (by_id or by_name) if len(wanted) >= SHORT_ID_LENGTH else (by_name or by_id)
+    by_id = [node for node in names if len(wanted) >= SHORT_ID_LENGTH and node.startswith(wanted)]
+    return by_id or [node for node, name in names.items() if wanted and name.casefold() == wanted]
+
+
+def find_member(text: str, names: Mapping[str, str]) -> str:
+    """Return the one ID in `names` that `text` refers to. Raises UserError."""
+    found = matching_members(text, names)
     if len(found) > 1:
         labels = ", ".join(sorted(node_label(node, names) for node in found)[:10])
         raise UserError(f"{printable(text)} matches several teammates: {labels}", hint="use the ID instead")
     if not found:
-        raise UserError(
-            f"no teammate has the name or ID {printable(text)}", hint=f"list them with `{suggest('team list')}`"
-        )
+        advice = f"use a name or an ID of at least {SHORT_ID_LENGTH} characters from `{suggest('team list')}`"
+        raise UserError(f"no teammate has the name or ID {printable(text)}", hint=advice)
     return found[0]
 
 

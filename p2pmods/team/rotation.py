@@ -32,7 +32,7 @@ import trio
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
-from p2pmods.config.machine_labels import find_member
+from p2pmods.config.machine_labels import find_member, matching_members
 from p2pmods.config.team_document import document_path
 from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable, problem_of
@@ -254,12 +254,8 @@ class Rotation:
         async with self._teams.lock:
             old, mesh = self._running_team(name)
         # A member that is about to be revoked has no say in who else is a member.
-        wanted, names = tuple(map(str.casefold, without)), mesh.context.names
-        asked = [
-            node
-            for node in mesh.lookups.online
-            if not (node.startswith(wanted) or names.of(node).casefold() in wanted)
-        ]
+        names = {node: mesh.context.names.of(node) for node in mesh.lookups.online}
+        asked = [node for node in names if not any(matching_members(text, {node: names[node]}) for text in without)]
         rosters = await collect_rosters(mesh, asked)
         async with self._teams.lock:
             if self._running_team(name) != (old, mesh):

@@ -9,8 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.config.load import load_config
-from p2pmods.config.machine_labels import FILE_NAME, is_machine_name, name_from_hostname, read_names, with_names
-from p2pmods.errors import UsageError
+from p2pmods.config.machine_labels import (
+    FILE_NAME,
+    find_member,
+    is_machine_name,
+    name_from_hostname,
+    read_names,
+    with_names,
+)
+from p2pmods.errors import UsageError, UserError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -78,3 +85,16 @@ def test_name_is_shown_with_the_short_node_id() -> None:
     assert (
         with_names(f"from {ANN}, signed by {'b' * 52}", {ANN: "ada"}) == f"from ada (aaaaaaaa), signed by {'b' * 52}"
     )
+
+
+@pytest.mark.parametrize("length", range(8))
+def test_short_name_is_never_the_prefix_of_an_id(length: int) -> None:
+    node = "deborahs".ljust(52, "a")
+    name = node[:length]
+    with pytest.raises(UserError, match="no teammate"):
+        find_member(name, {node: "cyd", ANN: ""})
+    assert not name or find_member(name.upper(), {node: "cyd", ANN: name}) == ANN
+
+
+def test_displayed_id_has_priority_over_a_name() -> None:
+    assert find_member(ANN[:8], {ANN: "ann", "b" * 52: ANN[:8]}) == ANN
