@@ -296,7 +296,7 @@ class BuildCache:
         async with self._lock:
             await self._conflicts.refresh()
             teammates = await self._teammates()
-            trusted = self._signers.trusted(teammates) - self._conflicts.distrusted
+            trusted = self._signers.listed(teammates) - self._conflicts.distrusted
             download.teammates = {node: teammates[node] for node in trusted}
             responses, late = await request_attestations(
                 download.teammates.values(), download.build, self._signers.required
@@ -364,7 +364,7 @@ class BuildCache:
         nodes = {conflict.first.node, conflict.second.node}
         policies = [mesh.policy for mesh in self._meshes() if not mesh.policy.is_public]
         are_members = all(any(policy.may_sign(node) for policy in policies) for node in nodes)
-        if self.is_on() and are_members and self._signers.trusted(nodes) == nodes:
+        if self.is_on() and are_members and self._signers.listed(nodes) == nodes:
             await self._conflicts.report_conflict(conflict, peer=call.peer)
 
 

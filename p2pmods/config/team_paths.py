@@ -45,11 +45,13 @@ class SharedPaths:
 
     `swarms` are in the order in which they were joined. `excluded` is the explicit `private` setting, whose paths are
     shared with no team. `policies` has the private patterns in each team's policies, if the node has them.
+    `removed` has the keys that each team's administrators have removed.
     """
 
     excluded: Patterns = NO_PATTERNS
     swarms: tuple[PrivateSwarm, ...] = ()
     policies: Mapping[bytes, tuple[Patterns, ...]] = field(default_factory=dict)  # by the team's ID
+    removed: Mapping[bytes, frozenset[str]] = field(default_factory=dict)  # by the team's ID
 
     @classmethod
     def from_config(
@@ -60,12 +62,13 @@ class SharedPaths:
         `documents` default to the saved ones.
         """
         is_explicit, swarms = not config.origins["private"].startswith("go env"), tuple(swarms)
-        documents = read_documents(config.data, swarms).values() if documents is None else documents
+        documents = read_documents(config.data, swarms).values() if documents is None else list(documents)
         policies = {
             saved.team_id: tuple(policy.private for policy, _ in saved.applied) or (NO_PATTERNS,)
             for saved in documents
         }
-        return cls(config.private if is_explicit else NO_PATTERNS, swarms, policies)
+        removed = {saved.team_id: saved.removed for saved in documents}
+        return cls(config.private if is_explicit else NO_PATTERNS, swarms, policies, removed)
 
     def is_proposed(self, path: str) -> bool:
         """Return whether a team's policy calls `path` private, whether or not the user has accepted that."""
@@ -87,6 +90,15 @@ class SharedPaths:
             if all(patterns.matches(path) for patterns in (swarm.patterns, *self.policies.get(swarm.team_id, ()))):
                 return swarm.setting
         return None
+
+    def removed_signers(self, path: str) -> frozenset[str]:
+        """Return the keys whose signatures do not count for `path`, because its team has removed them.
+
+        If no team shares the path now, a cached file may have come from any of them.
+        """
+        if (owner := self.owner(path)) is None:
+            return frozenset[str]().union(*self.removed.values())
+        return self.removed.get(owner.team_id, frozenset())
 
     def patterns(self) -> str:
         """Return the patterns that are shared with any team, except those that the `private` setting excludes."""

@@ -118,10 +118,10 @@ class BucketPrivateModules:
     def _is_trusted(self, signed: SignedManifest) -> bool:
         """Return whether this node or enough listed signers have signed, or this node has accepted the same text."""
         signers, stored = self._signers, self._manifests.read(signed.manifest.module)
-        if stored is not None and stored.manifest == signed.manifest and signers.is_satisfied_by(stored.signatures):
+        if stored is not None and stored.manifest == signed.manifest and signers.accepts(stored):
             return True
         is_own = signers.local_id in signed.signatures
-        return is_own or (bool(signers.allowed) and signers.is_satisfied_by(signed.signatures))
+        return is_own or (bool(signers.allowed) and signers.accepts(signed))
 
     async def _expected_hash(self, signed: SignedManifest, kind: FileKind) -> ExpectedHash | None:
         """Store `signed` if it is trusted and contradicts nothing, and return the hash in the stored manifest."""
@@ -130,12 +130,16 @@ class BucketPrivateModules:
         if not is_accepted and signers.local_id in signed.signatures and not self._manifests.has(module):
             await self._manifests.add_own(signed)  # Only the cache was lost, not the key.
         stored = self._manifests.read(module)
-        if stored is None or not signers.is_satisfied_by(stored.signatures):
+        if stored is None or not signers.accepts(stored):
             return None
         if stored.manifest.contradicts(signed.manifest):
             return None
         h1 = stored.manifest.h1(kind)
-        return None if h1 is None else ExpectedHash(h1, Signed(tuple(sorted(signers.trusted(stored.signatures)))))
+        return (
+            None
+            if h1 is None
+            else ExpectedHash(h1, Signed(tuple(sorted(signers.trusted(stored.signatures, module.path)))))
+        )
 
     def _refusal(self, key: FileKey, signed: SignedManifest) -> SourceError:
         """Return why the bucket's manifest does not verify `key`."""

@@ -101,14 +101,14 @@ class ManifestVerifier:
         """
         stored = self._files.read(key.module)
         first = stored if stored is not None and self._is_trusted(stored) else None
-        trusted = self._trusted_hashes(key.kind, [] if first is None else [first])
+        trusted = self._trusted_hashes(key, [] if first is None else [first])
         if not trusted:
             replies = [
                 *([] if stored is None else [stored]),
                 *await self._query_teammates(mesh, key, is_requested, with_copies=with_copies),
             ]
             consistent = [reply for reply in replies if await self._is_consistent(reply, first, skip_kind=key.kind)]
-            trusted = self._trusted_hashes(key.kind, consistent)
+            trusted = self._trusted_hashes(key, consistent)
             if not trusted:
                 self._raise_if_signed(key, replies, consistent)
                 return None
@@ -196,7 +196,8 @@ class ManifestVerifier:
             *([] if mesh is None else await self._query_teammates(mesh, FileKey(manifest.module, FileKind.ZIP))),
         ]
         return any(
-            signed.manifest.contradicts(manifest) and self._signers.trusted(signed.signatures) for signed in known
+            signed.manifest.contradicts(manifest) and self._signers.trusted(signed.signatures, manifest.module.path)
+            for signed in known
         )
 
     async def add_own(self, signed: SignedManifest) -> SignedManifest:
@@ -251,7 +252,7 @@ class ManifestVerifier:
         return await trio.to_thread.run_sync(self._alarms.manifest_conflict, first, second)
 
     def _is_trusted(self, manifest: SignedManifest) -> bool:
-        return self._signers.is_satisfied_by(manifest.signatures)
+        return self._signers.accepts(manifest)
 
     def _describe_signers(self, manifest: SignedManifest) -> str:
         return "this node" if self._signers.local_id in manifest.signatures else _short_ids(manifest.signatures)
@@ -280,15 +281,17 @@ class ManifestVerifier:
                 return False
         return True
 
-    def _trusted_hashes(self, kind: FileKind, manifests: Iterable[SignedManifest]) -> dict[str, frozenset[str]]:
+    def _trusted_hashes(self, key: FileKey, manifests: Iterable[SignedManifest]) -> dict[str, frozenset[str]]:
         """Return the hashes that enough trusted nodes have signed, each with its signers."""
         signers: dict[str, set[str]] = {}
         for signed in manifests:
-            h1 = signed.manifest.h1(kind)
+            h1 = signed.manifest.h1(key.kind)
             if h1 is not None:
                 signers.setdefault(h1, set()).update(signed.signatures)
         return {
-            h1: self._signers.trusted(nodes) for h1, nodes in signers.items() if self._signers.is_satisfied_by(nodes)
+            h1: self._signers.trusted(nodes, key.module.path)
+            for h1, nodes in signers.items()
+            if self._signers.is_satisfied_by(nodes, key.module.path)
         }
 
     def _raise_if_signed(
@@ -296,14 +299,14 @@ class ManifestVerifier:
     ) -> None:
         """Raise Refused, explaining why no hash was accepted, if anyone has signed the file at all."""
         nodes = {node for reply in replies if reply.manifest.h1(key.kind) is not None for node in reply.signatures}
-        if nodes and self._trusted_hashes(key.kind, replies):
+        if nodes and self._trusted_hashes(key, replies):
             raise Refused(
                 TEAMMATES_SOURCE,
                 f"the cached copy of {key.module} differs from the one signed by {_short_ids(nodes)}",
                 advice=_USE_GO_SUM,
             )
         if nodes:
-            count = len(self._signers.trusted(nodes))
+            count = len(self._signers.trusted(nodes, key.module.path))
             raise Refused(
                 TEAMMATES_SOURCE,
                 f"{key.module} has {count} of {self._signers.required} required signatures "
@@ -339,7 +342,7 @@ class ManifestVerifier:
             manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)
             if module not in self._infos or self._is_trusted(signed):
                 self._infos[module] = node, reply.info
-            return bool(self._trusted_hashes(key.kind, manifests.values()))
+            return bool(self._trusted_hashes(key, manifests.values()))
 
         await mesh.manifests.ask(module, on_reply, with_copies=with_copies)
         replies = self._replies[key] = tuple(manifests.values())

@@ -84,7 +84,9 @@ def build_core(context: NodeContext) -> CoreParts:
     return CoreParts(
         key=key,
         names=MachineNames(config.data, config.name),
-        signers=Signers(frozenset(config.signers), config.need, key.node_id, lambda: rules.teams.removed),
+        signers=Signers(
+            frozenset(config.signers), config.need, key.node_id, lambda path: privacy.shared.removed_signers(path)
+        ),
         go_settings=go_settings,
         privacy=privacy,
         rules=rules,

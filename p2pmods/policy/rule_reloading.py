@@ -31,21 +31,18 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class TeamRestrictions:
-    """What a node's teams add to its own settings: their rules, the longest cooldown, and the removed keys."""
+    """What a node's teams add to its own settings: their rules and the longest cooldown."""
 
     rules: tuple[Rules, ...] = ()
     cooldown: int = 0
     cooldown_source: str = ""
-    removed: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, documents: Iterable[SavedDocument]) -> TeamRestrictions:
-        documents = list(documents)
         policies = [item for saved in documents for item in saved.applied]
         return cls(
             tuple(Rules(policy.deny, policy.allow, source=f"from {source}") for policy, source in policies),
             *max(((policy.cooldown, source) for policy, source in policies), default=(0, "")),
-            frozenset[str]().union(*(saved.removed for saved in documents)),
         )
 
 

@@ -142,7 +142,7 @@ class FileUploader:
         """Upload the version's record or manifest, and return the local `.mod` files and zips that it verifies."""
         if not self._privacy.counts_as_public(module.path):
             signed = None if self._signer is None else await self._signer.manifest(module)
-            if signed is None or not self._signers.is_satisfied_by(signed.signatures):
+            if signed is None or not self._signers.accepts(signed):
                 return []
             files = [file for file in self._copies(module) if file.h1 == signed.manifest.h1(file.key.kind)]
             return files if files and await self._upload_manifest(signed) else []

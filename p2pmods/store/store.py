@@ -311,17 +311,21 @@ class Store:
     def signed_h1(self, key: FileKey) -> str | None:
         """Return the file's hash in the version's accepted manifest, or else in that of its copy, if trusted."""
         found = (files.read(key.module) for files in (self.manifests, self.copied_manifests))
-        trusted = (signed for signed in found if signed and self._core.signers.is_satisfied_by(signed.signatures))
+        trusted = (signed for signed in found if signed and self._core.signers.accepts(signed))
         return next(filter(None, (signed.manifest.h1(key.kind) for signed in trusted)), None)
 
     def is_still_trusted(self, stored: StoredFile) -> bool:
         """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
-        return not stored.evidence or evidence_strength(stored.evidence, self._core.signers) > 0
+        return (
+            not stored.evidence or evidence_strength(stored.evidence, self._core.signers, stored.key.module.path) > 0
+        )
 
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""
         signers = self._core.signers
-        signed = self._core.rows.signed(path) if signers.allowed or signers.required > 1 or signers.removed() else ()
+        signed = (
+            self._core.rows.signed(path) if signers.allowed or signers.required > 1 or signers.removed(path) else ()
+        )
         return {row.key for row in signed if not self.is_still_trusted(row)}
 
     def indexed_copies(self, key: FileKey) -> list[StoredFile]:

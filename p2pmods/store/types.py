@@ -127,12 +127,14 @@ FILE_COLUMNS: Final[dict[str, tuple[str, Callable[[StoredFile], object]]]] = {
 }
 
 
-def evidence_strength(evidence: tuple[Evidence, ...], signers: Signers = ANY_SIGNER) -> int:
+def evidence_strength(evidence: tuple[Evidence, ...], signers: Signers = ANY_SIGNER, path: str = "") -> int:
     """Return the strength of `evidence`, which decides between two different files with the same name.
 
-    Signatures count only if they satisfy `signers`. Returns 0 if no evidence counts.
+    Signatures count only if they satisfy `signers` for the module `path`. Returns 0 if no evidence counts.
     """
-    counted = [item for item in evidence if not isinstance(item, Signed) or signers.is_satisfied_by(item.signers)]
+    counted = [
+        item for item in evidence if not isinstance(item, Signed) or signers.is_satisfied_by(item.signers, path)
+    ]
     return max((len(STRONGEST_FIRST) - STRONGEST_FIRST.index(type(item)) for item in counted), default=0)
 
 

@@ -82,7 +82,7 @@ class SignedManifest:
         if other.manifest != self.manifest:
             raise ValueError("cannot merge signatures of different manifests")
         both = {**self.signatures, **other.signatures}
-        trusted = (signers or ANY_SIGNER).trusted(both)
+        trusted = (signers or ANY_SIGNER).trusted(both, self.manifest.module.path)
         ordered = sorted(both.items(), key=lambda signature: signature[0] not in trusted)
         return SignedManifest(self.manifest, dict(ordered[:MAX_SIGNATURES]))
 
@@ -92,24 +92,31 @@ class Signers:
     """The policy for trusting signatures: `required` signatures from `allowed` nodes are enough.
 
     If `allowed` is empty, every node is trusted. The signature of this node, `local_id`, is enough by itself, because
-    it means that this node downloaded the version from its origin. `removed` returns the nodes that an administrator
-    has removed from a team, which are never trusted.
+    it means that this node downloaded the version from its origin. `removed` returns the nodes that have been
+    removed from the team of a module path, which are never trusted for it. Without a path, every team counts.
     """
 
     allowed: frozenset[str] = frozenset()
     required: int = 1
     local_id: str = ""
-    removed: Callable[[], frozenset[str]] = frozenset
+    removed: Callable[[str], frozenset[str]] = lambda _path: frozenset()
 
-    def trusted(self, nodes: Iterable[str]) -> frozenset[str]:
-        """Return the nodes among `nodes` whose signatures are trusted."""
-        nodes = frozenset(nodes) - (self.removed() - {self.local_id})
-        return nodes & (self.allowed | {self.local_id}) if self.allowed else nodes
+    def listed(self, nodes: Iterable[str]) -> frozenset[str]:
+        """Return the nodes among `nodes` that the settings trust. The caller checks their membership."""
+        return frozenset(nodes) & (self.allowed | {self.local_id}) if self.allowed else frozenset(nodes)
 
-    def is_satisfied_by(self, nodes: Iterable[str]) -> bool:
-        """Return whether signatures from `nodes` are enough to trust a manifest."""
+    def trusted(self, nodes: Iterable[str], path: str = "") -> frozenset[str]:
+        """Return the nodes among `nodes` whose signatures on the module `path` are trusted."""
+        return self.listed(nodes) - (self.removed(path) - {self.local_id})
+
+    def is_satisfied_by(self, nodes: Iterable[str], path: str = "") -> bool:
+        """Return whether signatures from `nodes` are enough to trust a manifest of the module `path`."""
         nodes = frozenset(nodes)
-        return self.local_id in nodes or len(self.trusted(nodes)) >= self.required
+        return self.local_id in nodes or len(self.trusted(nodes, path)) >= self.required
+
+    def accepts(self, signed: SignedManifest) -> bool:
+        """Return whether `signed` has enough trusted signatures."""
+        return self.is_satisfied_by(signed.signatures, signed.manifest.module.path)
 
 
 ANY_SIGNER: Final = Signers()

@@ -22,6 +22,7 @@ from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.team_document import read_documents
+from p2pmods.config.team_paths import SharedPaths
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
 from p2pmods.control.store_commands import StoreCommands
 from p2pmods.errors import UserError, leaf_exceptions
@@ -90,12 +91,16 @@ def local_files_in(store: Store, config: Config | None) -> LocalFiles:
     """Put the rules and signers of `config` and its teams into effect in `store`, and return a node's view."""
     if config is None:
         return LocalFiles(store, None)
-    teams = TeamRestrictions()
+    teams = []
     with suppress(BrokenFile):  # A node would not be in the teams either.
-        teams = TeamRestrictions.of(read_documents(config.data, read_memberships(config).all_teams).values())
-    rules, node = Rules(config.deny, config.allow, teams.rules), saved_node_id(store.data) or ""
+        teams = read_memberships(config).all_teams
+    documents = read_documents(config.data, teams).values()
+    rules = Rules(config.deny, config.allow, TeamRestrictions.of(documents).rules)
     store.set_rules(lambda: rules)
-    store.set_trusted_signers(Signers(frozenset(config.signers), config.need, node, lambda: teams.removed))
+    removed = SharedPaths.from_config(config, teams, documents).removed_signers
+    store.set_trusted_signers(
+        Signers(frozenset(config.signers), config.need, saved_node_id(store.data) or "", removed)
+    )
     return LocalFiles(store, ModuleCache(config.module_cache) if config.module_cache else None)
 
 
