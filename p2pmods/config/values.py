@@ -19,6 +19,8 @@ from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from p2pmods.config.tickets import Ticket
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
@@ -26,6 +28,7 @@ MAX_LIST_ITEMS: Final = 1000
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 3070
 PEER_PORT: Final = 3071  # default port for peer connections
+TEAM_PORT: Final = 3072  # the port of the first team that a node has created or joined by command
 MIN_UPLOAD_RATE: Final = 64e3  # bytes per second; a slower transfer counts as stalled
 MIN_DISK_LIMIT: Final = 10**9  # bytes; fits two zips of the maximum size
 
@@ -33,6 +36,7 @@ MIN_DISK_LIMIT: Final = 10**9  # bytes; fits two zips of the maximum size
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _TRUE: Final = frozenset({"true", "on", "1", "yes"})
 _FALSE: Final = frozenset({"false", "off", "0", "no"})
+_WITH_PORT: Final = re.compile(r"(?:[^:]*|\[.*\]):[^:]*")  # HOST:PORT or [IPV6]:PORT
 _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{8,128}")
 _RATE: Final = re.compile(
@@ -232,6 +236,14 @@ def parse_peer(text: str) -> Address:
         return Address(str(ipaddress.IPv6Address(text)), PEER_PORT)
     except ValueError:
         return parse_address(text)
+
+
+def parse_teammates(texts: Sequence[str], own_port: int) -> list[Address]:
+    """Parse addresses of team members. A host without a port may be a server, another member or this machine."""
+    with_port = [text for text in texts if _WITH_PORT.fullmatch(text.strip())]
+    hosts = [peer.host for peer in parse_peers([text for text in texts if text not in with_port])]
+    ports = dict.fromkeys((PEER_PORT, TEAM_PORT, own_port))
+    return [*parse_peers(with_port), *(Address(host, port) for port in ports for host in hosts)]
 
 
 def parse_peers(raw: object) -> tuple[Address, ...]:

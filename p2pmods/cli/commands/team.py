@@ -31,7 +31,7 @@ from p2pmods.cli.terminal.output import (
 from p2pmods.config.joined_swarms import no_administrator_error
 from p2pmods.config.machine_labels import find_member, node_label, short_id
 from p2pmods.config.tickets import DEFAULT_LIFETIME, LABEL, MAX_LIFETIME
-from p2pmods.config.values import parse_peers
+from p2pmods.config.values import TEAM_PORT, parse_teammates
 from p2pmods.control.team_health import membership_problems
 from p2pmods.errors import UsageError, printable
 from p2pmods.suggested_commands import suggest
@@ -113,12 +113,10 @@ def _parse_lifetime(text: str) -> int:
 
 
 def _parse_addresses(hosts: Sequence[str], node: RunningNode, name: str) -> list[str]:
-    """Parse the values of --address. Without a port, one has the port that this node uses for the team."""
-    own = next(swarm["address"] for swarm in node.get("swarms")["swarms"] if swarm["name"] == name) or ""
+    """Parse the values of --address."""
+    own = next(swarm["address"] for swarm in node.get("swarms")["swarms"] if swarm["name"] == name)
     try:
-        return list(
-            map(str, parse_peers([host if ":" in host else f"{host}:{own.split(':')[-1]}" for host in hosts]))
-        )
+        return list(map(str, parse_teammates(hosts, int(own.split(":")[-1]) if own else TEAM_PORT)))
     except ValueError as error:
         raise UsageError(f"invalid value for --address: {printable(str(error))}") from error
 

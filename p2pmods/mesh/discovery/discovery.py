@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.config.values import Address
+from p2pmods.config.values import PEER_PORT, TEAM_PORT, Address
 from p2pmods.errors import P2pmodsError, PeerError
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
@@ -132,8 +132,13 @@ class Discovery:
         )
 
     def _is_connected(self, address: Address) -> bool:
-        """Return whether a node at a configured address is connected, whichever side dialed."""
-        resolved = self._resolved[address]
+        """Return whether a node at a configured address is connected, whichever side dialed.
+
+        A teammate whose port is unknown is dialed on both of the usual ones, and listens on only one.
+        """
+        usual_ports = (PEER_PORT, TEAM_PORT)
+        ports = usual_ports if address.port in usual_ports else (address.port,)
+        resolved = [item for port in ports for item in self._resolved.get(Address(address.host, port), ())]
         addresses = {(item.host, item.port) for item in resolved}
         nodes = (
             node

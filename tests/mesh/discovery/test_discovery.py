@@ -410,3 +410,14 @@ async def test_node_with_another_secret_is_no_network_problem(autojump_clock: tr
     discovery = Rejecting({}).discovery(AddressSources(hints=hints))
     await run_for(40, discovery)
     assert discovery.statistics().unresponsive_count == 1
+
+
+@pytest.mark.parametrize("port", [3071, 3072])
+async def test_host_that_answers_on_one_usual_port_is_not_unreachable(
+    autojump_clock: trio.testing.MockClock, port: int
+) -> None:
+    missing = at("10.0.0.2:4000"), at("10.0.0.3:3071")
+    network = Network({at(f"10.0.0.2:{port}"): BOB})
+    discovery = network.discovery(AddressSources(peers=(at("10.0.0.2:3071"), at("10.0.0.2:3072"), *missing)))
+    await run_for(20, discovery)
+    assert {address for address, _ in discovery.statistics().unreachable} == set(missing)
