@@ -1,21 +1,30 @@
-"""`p2pmods team leave`: leave a team, tell its members, and restore Go's settings."""
+"""`p2pmods team leave`: leave a team, tell its members, and restore Go's settings.
+
+`uninstall` leaves teams with the same functions.
+"""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands import build_cache, setup, swarm
-from p2pmods.cli.team_plan import choose_team
+from p2pmods.cli.team_plan import choose_team, current_teams
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.build_cache_switch import is_on
-from p2pmods.errors import UserError
+from p2pmods.errors import P2pmodsError, UserError
+from p2pmods.problems import Problem
+from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.reports.team import TeamMember, TeamReport
 
@@ -26,17 +35,16 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
     team = choose_team(directory, name)
     flags = {"data": str(directory)}
     with leased_node(flags) as node:
-        if team.team_id and node.get(f"swarms/{team.name}")["problem"] is None:
-            node.post(f"teams/{team.name}", {"action": "refresh"})
-        others = _check_leaving(team, node.get(f"teams/{team.name}"))
+        report = _latest_report(node, team)
+        if _is_last_administrator(report) and _others(report):
+            raise UserError(
+                f"cannot leave team {team.name}: this machine is its last administrator", hint=_appoint_hint(report)
+            )
         echo(f"This leaves team {team.name} and restores Go's settings. To return, you will need a new invite.")
         require_yes(skip=skip_confirmation)
-        is_heard = any(member["is_online"] for member in others)
         swarm.leave(team.name, directory)
         remaining = node.get("swarms")["swarms"]
-    if others and not is_heard:
-        echo("warning: no teammate was online, so the team may still list this machine")
-        echo(f"hint: ask {'an administrator' if team.team_id else 'a teammate'} to remove it")
+    _warn_if_unheard(report)
     if not remaining:
         if is_on(directory):
             build_cache.off(directory)
@@ -45,13 +53,65 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
         echo(f"hint: to remove the node and its cache too, run `{suggest('uninstall')}`")
 
 
-def _check_leaving(team: PrivateSwarm, report: TeamReport) -> list[TeamMember]:
-    """Return the other members. Raises UserError if they would be left without an administrator."""
-    others = [member for member in report["members"] if not (member["is_self"] or member["has_left"])]
+def teams_to_leave(data: Path) -> list[PrivateSwarm]:
+    """Return the teams that may list this machine as a member."""
+    with suppress(P2pmodsError, OSError):  # A node would not be in the teams either.
+        return [team for team in current_teams(data).values() if saved_node_id(data) and not team.is_ci_job]
+    return []
+
+
+def last_administrator_warnings(data: Path, teams: Iterable[PrivateSwarm]) -> Iterator[str]:
+    """Yield a warning for each team that would have no administrator without this machine. It starts no node."""
+    for team in teams:
+        if not team.team_id:
+            continue
+        try:
+            with connect_to_node(data) as node:
+                report: TeamReport = node.get(f"teams/{team.name}")
+        except (P2pmodsError, OSError):
+            yield f"warning: cannot check whether this machine is the last administrator of team {team.name}"
+            continue
+        if _is_last_administrator(report):
+            yield f"warning: this machine is the last administrator of team {team.name}"
+            yield f"hint: {_appoint_hint(report)}; any member can also do that later with the recovery code"
+
+
+def leave_before_uninstall(data: Path, teams: Iterable[PrivateSwarm]) -> None:
+    """Leave `teams`, even one in the `swarm` setting. A failure is only a warning, so that removal goes on."""
+    try:
+        with leased_node({"data": str(data)}) as node:
+            for team in teams:
+                report = _latest_report(node, team)
+                node.delete(f"swarms/{team.name}?uninstall=1")
+                _warn_if_unheard(report)
+    except (P2pmodsError, OSError) as error:
+        cause = Problem.parse(str(error)).text
+        echo(f"warning: cannot tell the team that this machine has left: {cause}")
+        echo("hint: ask an administrator to remove it")
+
+
+def _latest_report(node: RunningNode, team: PrivateSwarm) -> TeamReport:
+    if team.team_id and node.get(f"swarms/{team.name}")["problem"] is None:
+        node.post(f"teams/{team.name}", {"action": "refresh"})
+    report: TeamReport = node.get(f"teams/{team.name}")
+    return report
+
+
+def _others(report: TeamReport) -> list[TeamMember]:
+    return [member for member in report["members"] if not (member["is_self"] or member["has_left"])]
+
+
+def _is_last_administrator(report: TeamReport) -> bool:
     is_admin = any(member["is_self"] and member["role"] == "administrator" for member in report["members"])
-    if is_admin and others and not any(member["role"] == "administrator" for member in others):
-        raise UserError(
-            f"cannot leave team {team.name}: this machine is its last administrator",
-            hint=f"first appoint another one with `{suggest('team admin add NAME')}`",
-        )
-    return others
+    return is_admin and not any(member["role"] == "administrator" for member in _others(report))
+
+
+def _appoint_hint(report: TeamReport) -> str:
+    command = suggest(f"team admin add NAME --team {report['name']}")
+    return f"first appoint another one with `{command}`"
+
+
+def _warn_if_unheard(report: TeamReport) -> None:
+    if (others := _others(report)) and not any(member["is_online"] for member in others):
+        echo(f"warning: no teammate was online, so team {report['name']} may still list this machine")
+        echo(f"hint: ask {'an administrator' if report['id'] else 'a teammate'} to remove it")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.settings_and_store import data_directory
-from p2pmods.cli.commands import build_cache
+from p2pmods.cli.commands import build_cache, team_leave
 from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.commands.service import stop_for_good
 from p2pmods.cli.service import lifecycle
@@ -29,8 +29,9 @@ from p2pmods.suggested_commands import command_line, suggest
 from p2pmods.system.onefile import standalone_binary
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.store.datadir.inventory import Inventory
 
 MAX_NAMED: Final = 5  # Maximum number of published modules named in the warning.
@@ -71,12 +72,14 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
     # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
     go_parts, cache_parts = _go_setting_parts(directories), _build_cache_parts(directories)
-    parts = [*go_parts, *_running_parts(used), *cache_parts, *_file_parts(owned)]
+    teams = {directory: team_leave.teams_to_leave(directory) for directory in owned}
+    parts = [*go_parts, *_team_parts(teams), *_running_parts(used), *cache_parts, *_file_parts(owned)]
     if parts:
         echo("This will remove or undo:")
         for line in [
             *table([(part.name, part.text) for part in parts], indent="  "),
             *map(FailureLine, _data_loss_warnings(owned)),
+            *(line for item in teams.items() for line in team_leave.last_administrator_warnings(*item)),
         ]:
             echo(line)
         if not skip_confirmation and not sys.stdin.isatty():
@@ -100,6 +103,14 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
         echo("Found no p2pmods service, settings or data to remove.")
     echo(f"hint: remove the program itself with `{program_removal_command()}`")
     return int(bool(remaining or foreign))
+
+
+def _team_parts(teams: Mapping[Path, Sequence[PrivateSwarm]]) -> Iterator[_Part]:
+    for directory, own in teams.items():
+        if own:
+            leave = partial(team_leave.leave_before_uninstall, directory, own)
+            text = f"this machine's membership in {', '.join(team.name for team in own)}"
+            yield _Part("Team", text, leave, "ask an administrator to remove it")
 
 
 def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
