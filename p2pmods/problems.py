@@ -24,6 +24,7 @@ class Code(StrEnum):
     CERTIFICATE_UNTRUSTED = "certificate-untrusted"
     CERTIFICATE_DATES = "certificate-dates"  # A certificate has expired or is not valid yet.
     PEER_TOO_OLD = "peer-too-old"  # A peer's version of p2pmods does not know the request.
+    POLICY_UNKNOWN = "policy-unknown"  # No policy of a team applies, not even an earlier one.
     SECRET_DIVERGED = "secret-diverged"  # noqa: S105 (A teammate has rotated to a different secret.)
 
 

@@ -99,6 +99,7 @@ spec:
             - {name: P2PMODS_TLS_KEY, value: /run/tls/tls.key}
             - {name: P2PMODS_TOKENS_FILE, value: /run/tokens/tokens.json}
             - {name: P2PMODS_ACCESS_LOG, value: "-"}
+            # An invite for the first start, and then a CI value, which also works for replicas that are added later.
             - name: P2PMODS_SWARM
               valueFrom:
                 secretKeyRef: {name: p2pmods, key: P2PMODS_SWARM}

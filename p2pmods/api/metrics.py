@@ -66,6 +66,7 @@ class Metrics:
     upstream: Callable[[], UpstreamStatistics]
     sumdb: Callable[[], SumdbStatistics]
     meshes: Callable[[], Sequence[Mesh]]
+    unknown_policies: Callable[[], Counter[str]]
     compiled: Callable[[], BuildCacheTraffic]
     failures: RecentFailures
     unstored: Callable[[], int]
@@ -116,6 +117,12 @@ class Metrics:
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
+        unknown = GaugeMetricFamily(
+            "p2pmods_policy_unknown", "Teams of which no policy applies, by reason", labels=["reason"]
+        )
+        for reason in ("not_received", "damaged", "unsupported"):
+            unknown.add_metric([reason], self.unknown_policies()[reason])
+        yield unknown
         files = CounterMetricFamily("p2pmods_answered_files", "Files served to clients, by source", labels=["source"])
         size = CounterMetricFamily("p2pmods_answered_bytes", "Bytes served to clients, by source", labels=["source"])
         for source, traffic in store.traffic_since_start.items():

@@ -34,13 +34,15 @@ def is_probe_by_address(request: Request) -> bool:
 class Probes:
     """Responds to probes. `metrics` returns the body of `/-/metrics`.
 
-    Readiness depends only on `state`. All replicas share the bucket, the upstream and the certificate, so a check of
-    those would take all of them out of service at once, although they can still serve their caches.
+    Readiness depends only on `state`, and on whether the node `lacks_policy` of a team, even an earlier one. All
+    replicas share the bucket, the upstream, the certificate and the teammates, so a check of those would take all of
+    them out of service at once, although they can still serve their caches.
     """
 
-    def __init__(self, metrics: Callable[[], Awaitable[bytes]]) -> None:
+    def __init__(self, metrics: Callable[[], Awaitable[bytes]], lacks_policy: Callable[[], bool] = bool) -> None:
         self.state: Literal["starting", "ready", "draining"] = "starting"
         self._metrics = metrics
+        self._lacks_policy = lacks_policy
         self._scrape_lock = trio.Lock()
         self._scrapes = 0  # the number of scrapes started so far
         self._last_scrape = 0, b""  # the number and the body of the last one that finished
@@ -52,6 +54,8 @@ class Probes:
             return Response(200, [content_type], await self._scrape())
         if path == "/-/readyz" and self.state != "ready":
             return text(503, self.state, [NO_STORE])
+        if path == "/-/readyz" and self._lacks_policy():
+            return text(503, "policy unknown", [NO_STORE])
         return text(200, "ok", [NO_STORE])
 
     async def _scrape(self) -> bytes:

@@ -61,6 +61,9 @@ class SwarmControl(Protocol):
     def report(self) -> list[SwarmReport]:
         """Return `swarms` of `status --json`."""
 
+    async def wait_for_policies(self) -> None:
+        """Wait briefly for each team's policy that is unknown."""
+
     def patterns(self) -> str:
         """Return the private patterns that all these swarms share, separated by commas."""
 
@@ -268,6 +271,8 @@ async def _swarms(node: CommandTarget, request: CommandRequest) -> InviteReport 
     if request.rest:
         found = node.swarms.invite_for(request.rest)
         return {"swarm": None if found is None else found.to_json(), "problem": node.swarms.problem}
+    if request.query.get("wait") == "policy":
+        await node.swarms.wait_for_policies()
     return {"swarms": node.swarms.report(), "patterns": node.swarms.patterns()}
 
 

@@ -21,7 +21,7 @@ from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.team_document import read_documents
 from p2pmods.config.values import is_loopback_host
-from p2pmods.control.team_health import access_problem, policy_problems
+from p2pmods.control.team_health import access_problem, missing_policy_problem, policy_problems
 from p2pmods.control.verdict import is_available, teams
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.problems import Code, Problem
@@ -311,6 +311,16 @@ def _team_policies(report: StatusReport) -> Iterator[Finding]:
             yield from (notice("policy", problem) for problem in policy_problems(team["name"], team["membership"]))
 
 
+def _missing_policies(report: StatusReport) -> Iterator[Finding]:
+    for team in report.get("swarms", []):
+        if "membership" in team and (problem := missing_policy_problem(team["name"], team["membership"])):
+            yield policy_finding(problem)
+
+
+def policy_finding(problem: Problem) -> Finding:
+    return failed("policy", problem) if problem.code == Code.POLICY_UNKNOWN else notice("policy", problem)
+
+
 def team_problem(team: SwarmReport) -> Problem | None:
     """Return why a running node is cut off from `team`, or None if it is not."""
     name, unreached = printable(team["name"]), team.get("unreached", [])
@@ -440,6 +450,7 @@ def _watching_lan(report: StatusReport) -> bool:
 # Each row says when a check applies. The most important come first, because `status` shows only a few problems.
 CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport], Iterable[Finding]]], ...]] = (
     (_always, _alarms),
+    (_running, _missing_policies),
     (_always, _refused_in_use),
     (_always, _goproxy),
     (_running, _changed_settings),

@@ -5,13 +5,16 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from p2pmods.config.team_document import read_document
 from p2pmods.errors import printable
-from p2pmods.problems import Problem
+from p2pmods.problems import Code, Problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
+    from pathlib import Path
 
+    from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.reports.team import MembershipReport
 
 
@@ -21,7 +24,7 @@ def access_problem(name: str, membership: MembershipReport) -> Problem | None:
     again = "ask an administrator for a new invite, which `p2pmods team invite` prints"
     if membership["state"] == "refused":
         return Problem(f"team {name} does not accept this machine: {refusal}", again)
-    if membership["state"] != "pending":
+    if membership["state"] != "pending" or membership["policy_problem"]:  # It has joined, but lost the document.
         return None
     when = time.strftime("%Y-%m-%d %H:%M %Z", time.localtime(expires))
     if expires is not None and expires <= time.time():
@@ -34,12 +37,49 @@ def access_problem(name: str, membership: MembershipReport) -> Problem | None:
     )
 
 
+def _policy_problem(name: str, cause: str, hint: str, *, has_policy: bool) -> Problem:
+    name, cause = printable(name), printable(cause, 300)
+    if has_policy:
+        return Problem(f"cannot get the latest policy of team {name}, so the previous one applies: {cause}", hint)
+    text = f"the policy of team {name} is unknown, so its rules do not apply: {cause}"
+    return Problem(text, hint, Code.POLICY_UNKNOWN)
+
+
+def missing_policy_problem(name: str, membership: MembershipReport, *, wants_latest: bool = False) -> Problem | None:
+    """Return why a running node does not apply the latest policy of the team `name`.
+
+    With `wants_latest`, it is a problem too if a machine that is not a member has only the policy of an earlier run.
+    """
+    state, cause = membership["state"], membership["policy_problem"]
+    has_policy = membership["policy"] is not None
+    is_stale = wants_latest and state != "member" and not membership["is_current"]
+    if has_policy and not cause and not is_stale:
+        return None
+    if state == "refused":
+        hint = "ask an administrator for a new invite or CI value"
+    elif state != "pending" and cause:
+        hint = "upgrade p2pmods"
+    else:
+        hint = "check that a member of the team is online, and that this machine can reach it"
+    if not cause and (refusal := membership["refusal"]):
+        cause = refusal if state == "refused" else f"a teammate could not send it ({refusal})"
+    return _policy_problem(name, cause or "no member is reachable", hint, has_policy=has_policy)
+
+
+def saved_policy_problems(data: Path, teams: Iterable[PrivateSwarm]) -> Iterator[Problem]:
+    """Like `missing_policy_problem`, for the `teams` that no running node is in."""
+    for team in teams:
+        saved = read_document(data, team)
+        has_policy = saved is not None and bool(saved.policies)
+        cause = "" if saved is None else saved.problem
+        if team.team_id and (cause or not has_policy):
+            hint = f"run `{suggest('start')}` while a member of the team is online"
+            yield _policy_problem(team.name, cause or "it has not arrived yet", hint, has_policy=has_policy)
+
+
 def policy_problems(name: str, membership: MembershipReport) -> Iterator[Problem]:
     """Yield what needs the attention of a machine that is in the team `name`."""
     name = printable(name)
-    if problem := membership["policy_problem"]:
-        text = f"cannot read the latest policy of team {name}, so the previous one applies: {printable(problem)}"
-        yield Problem(text, "upgrade p2pmods")
     if membership["is_forked"]:
         text = f"team {name} needs a new secret, because two administrators removed members at the same time"
         yield Problem(text, "start p2pmods on an administrator's machine")
@@ -52,5 +92,5 @@ def policy_problems(name: str, membership: MembershipReport) -> Iterator[Problem
 
 
 def membership_problems(name: str, membership: MembershipReport) -> Iterator[Problem]:
-    yield from filter(None, [access_problem(name, membership)])
+    yield from filter(None, [access_problem(name, membership) or missing_policy_problem(name, membership)])
     yield from policy_problems(name, membership)

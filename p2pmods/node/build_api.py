@@ -79,7 +79,7 @@ def build_api(
         await control.commands.count_held()
         return metrics.text()  # a cycle: the metrics include the servers' statistics
 
-    config, probes = context.config, Probes(scrape)
+    config, probes = context.config, Probes(scrape, lambda: bool(core.swarms.unknown_policies()))
     own_addresses = SelfAddresses(context.config.listen, context.url)
     build_watcher = BuildWatcher(
         sharing.build_cache, control.go_sessions, core.privacy, own_addresses, context.environ
@@ -118,6 +118,7 @@ def build_api(
         upstream=upstream.client.statistics,
         sumdb=sumdb.client.statistics,
         meshes=core.swarms.meshes,
+        unknown_policies=core.swarms.unknown_policies,
         compiled=sharing.build_cache.traffic,
         failures=fetch.failures,
         unstored=lambda: ingest.write_behind.unstored,

@@ -31,6 +31,7 @@ from p2pmods.config.joined_swarms import (
 from p2pmods.config.machine_labels import read_names
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.saved_port import read_port
+from p2pmods.config.team_document import with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
@@ -63,6 +64,7 @@ from p2pmods.team.rotation import ROTATED_REASON, Rotation
 from p2pmods.team.secret_rotation import announce_leaving
 
 if TYPE_CHECKING:
+    from collections import Counter
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
@@ -273,7 +275,19 @@ class Swarms:
                 await self._nursery.start(runner.run)
             await self._update_meshes()
         await self.rotation.start()
-        await self._administered.wait_for_policy(self._memberships.configured)
+        team = self._memberships.configured
+        is_server = self._config.seed or self._config.tls_cert is not None or not self._config.listen.is_loopback
+        is_job = team is not None and team.is_ci_job and not is_server  # A server may have a CI value too.
+        await self._administered.wait_for_policy(team, wants_latest=is_job)
+
+    async def wait_for_policies(self) -> None:
+        """Wait briefly for each unknown policy, unless the node has been looking for a member for a while."""
+        for team in self._memberships.all_teams:
+            await self._administered.wait_for_policy(team)
+
+    def unknown_policies(self) -> Counter[str]:
+        """Count the teams of which no policy applies, by the reason."""
+        return self._administered.unknown_policies()
 
     async def _remember_setting(self, name: str) -> None:
         """Save the name of the setting's team, but not its secret. See `Memberships.setting_team`."""
@@ -439,6 +453,8 @@ class Swarms:
 
     def _restrict(self, documents: Sequence[SavedDocument]) -> None:
         """Put the teams' private paths and policies into effect. Blocks."""
+        if self._damage is not None:
+            documents = with_policy_copies(self._config.data, documents)
         shared = SharedPaths.from_config(self._config, self._memberships.all_teams, documents)
         if shared != self._privacy.shared:
             self._privacy.set_shared(shared)

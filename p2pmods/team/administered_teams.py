@@ -5,12 +5,13 @@ Most nodes have no such team, so the modules that handle documents are imported 
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.config.team_document import read_documents
+from p2pmods.config.team_document import read_document
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -61,7 +62,7 @@ class AdministeredTeams:
             if team.team_id and team.name not in self.documents:
                 from p2pmods.team.team_document import TeamDocument
 
-                saved = read_documents(self._data, [team]).get(team.name)
+                saved = read_document(self._data, team)
                 self.documents[team.name] = TeamDocument(self._data, team, saved, partial(self._on_change, team.name))
 
     def saved(self) -> list[SavedDocument]:
@@ -80,10 +81,18 @@ class AdministeredTeams:
             self.syncs[name] = DocumentSync(document, self._teams, self._rotation, key, self._nursery)
         self.syncs[name].attach(mesh)
 
-    async def wait_for_policy(self, team: PrivateSwarm | None) -> None:
-        """Wait for the current document of a team in the `swarm` setting, if this is a CI job or its first start."""
+    def unknown_policies(self) -> Counter[str]:
+        """Count the teams of which no policy applies, by the reason."""
+        return Counter(
+            "not_received" if document.saved is None else "unsupported" if document.current.entries else "damaged"
+            for document in self.documents.values()
+            if not document.has_policy
+        )
+
+    async def wait_for_policy(self, team: PrivateSwarm | None, *, wants_latest: bool = False) -> None:
+        """Wait briefly for the document of `team` if no policy of it applies, or if the caller `wants_latest`."""
         sync = None if team is None else self.syncs.get(team.name)
-        if team is not None and sync is not None and (team.is_ci_job or sync.document.saved is None):
+        if sync is not None and (wants_latest or not sync.document.has_policy):
             await sync.wait_for_contact()
         await trio.lowlevel.checkpoint()
 

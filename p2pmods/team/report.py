@@ -97,7 +97,8 @@ class TeamView:
         document, saved, ticket = self.document.current, self.document.saved, self.team.ticket
         refusals = [] if self.sync is None else self.sync.refusals.values()
         refusal = max(refusals, key=lambda error: error.code == REJECTED, default=None)
-        state = "pending" if not document.entries else "ci" if self.team.is_ci_job else "member"
+        is_ci = self.team.is_ci_job and self.node_id not in document.members  # A member may get a CI value later.
+        state = "pending" if not document.entries else "ci" if is_ci else "member"
         reason = None if refusal is None else printable(refusal.text, 300)
         if refusal is not None and refusal.code == REJECTED:
             state = "refused"

@@ -33,7 +33,7 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
 from p2pmods.config.machine_labels import find_member, matching_members
-from p2pmods.config.team_document import document_path
+from p2pmods.config.team_document import document_path, policy_copy_path
 from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable, problem_of
 from p2pmods.problems import Code, Problem
@@ -123,6 +123,7 @@ class Rotation:
         self._limits = limits
         self._state: dict[str, _Team] = {}
         self._changed = trio.Event()
+        self._started = trio.Event()
 
     def attach(self, mesh: Mesh) -> None:
         """Let the members of a team's new mesh rotate its secret. Call this before the mesh runs."""
@@ -137,14 +138,15 @@ class Rotation:
 
     async def start(self) -> None:
         """Start the background work. Call this once, after the meshes of the saved teams have started."""
+        self._started.set()
         self._nursery.start_soon(supervised, "team rosters", self._maintain)
 
     async def forget(self, name: str) -> None:
         """Delete what is known about the team `name`, which the node has left. The caller holds the lock."""
         self._unload(name)
-        for path in (roster_path(self._data, name), catalogs_path(self._data, name), document_path(self._data, name)):
+        for path_of in (roster_path, catalogs_path, document_path, policy_copy_path):
             with suppress(OSError):
-                path.unlink()
+                path_of(self._data, name).unlink()
 
     def report(self, swarm: SwarmSetting) -> RosterReport:
         """Return the keys that the roster adds to the report of a swarm. There are none for the public swarm."""
@@ -319,6 +321,7 @@ class Rotation:
 
     async def follow(self, name: str, named: Callable[[], bytes | None], members: frozenset[str]) -> None:
         """Switch to the secret that the team's document has `named` once the lock is free. Raises UserError."""
+        await self._started.wait()  # With a new invite in its settings, a node gets here while it starts.
         async with self._teams.lock:
             old, secret = self._teams.team(name), named()
             if old is not None and secret is not None and secret != old.secret:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
 from p2pmods.config.machine_labels import node_label
-from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path
+from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path, read_policy_copy
 from p2pmods.errors import MalformedData, UserError, problem_of
 from p2pmods.policy.team_policy import strictest_text
 from p2pmods.problems import Problem
@@ -45,10 +47,25 @@ class TeamDocument:
         self._lock = trio.Lock()
         self._is_written = True
         if saved is not None:
-            try:
-                self.current = self.current.merged(decode_entries(self.current.team_id, saved.entries))
-            except MalformedData as error:  # Its policy stays in effect until there is a new copy.
-                log.warning("the team's document is damaged; will get a new copy", team=team.name, reason=str(error))
+            self._load(saved)
+
+    def _load(self, saved: SavedDocument) -> None:
+        """Derive the policy from the signed entries again, because another release may have saved it."""
+        with suppress(MalformedData):
+            self.current = self.current.merged(decode_entries(self.current.team_id, saved.entries))
+        if self.current.entries:
+            self.saved = self._to_saved(self.current, saved.secret)
+            copy = read_policy_copy(self._data, self.name)
+            self._is_written = self.saved == saved and copy is not None and copy.policies == saved.policies
+            return
+        # The last good policy stays in effect until a teammate has sent the entries.
+        self.saved = replace(saved, problem=saved.problem or f"{document_path(self._data, self.name)} is damaged")
+        log.warning("the team's document is damaged; will get a new copy", team=self.name, reason=self.saved.problem)
+
+    @property
+    def has_policy(self) -> bool:
+        """Whether any policy of the team applies, if only the last good one."""
+        return self.saved is not None and bool(self.saved.policies)
 
     @property
     def secret(self) -> bytes | None:
@@ -58,7 +75,7 @@ class TeamDocument:
     @property
     def policy_problem(self) -> str | None:
         """Why this release cannot apply the latest policy, or None if it does."""
-        return _parse_policies(self.current)[1]
+        return None if self.saved is None else self.saved.problem or None
 
     async def edit(self, change: Callable[[Document], Document], secret: bytes | None = None) -> None:
         """Make a change of this node's own, which has no effect unless it can be saved. Raises UserError."""
@@ -95,16 +112,14 @@ class TeamDocument:
         known = {*document.seats, *self.current.seats, *(() if self.saved is None else self.saved.removed)}
         removed = frozenset(node for node in known if not document.may_sign(node))
         policies, problem = _parse_policies(document)
-        if (
-            problem and self.saved is not None
-        ):  # A newer release may have written it. The previous ones stay in effect.
+        if (problem or not policies) and self.saved is not None:  # The last good ones stay in effect.
             policies = tuple(dict.fromkeys((*self.saved.policies, *policies)))
         try:
             text = strictest_text([item.text for item in policies] or [""])
         except ValueError:  # They do not fit into one policy, but they all apply.
             text = policies[-1].text
         entries = encode_entries(document.entries.values())
-        return SavedDocument(self.name, self.team_id, entries, secret, text, policies, removed)
+        return SavedDocument(self.name, self.team_id, entries, secret, text, policies, removed, problem)
 
     def _write(self, saved: SavedDocument, count: int) -> None:
         if len(saved.entries) > MAX_DOCUMENT or count > MAX_ENTRIES:
@@ -127,10 +142,10 @@ class TeamDocument:
             log.info("the team's policy has changed", team=self.name, by=policy.author)
 
 
-def _parse_policies(document: Document) -> tuple[tuple[SavedPolicy, ...], str | None]:
+def _parse_policies(document: Document) -> tuple[tuple[SavedPolicy, ...], str]:
     """Return the effective policies that this release can parse, and why it cannot parse another one."""
     policies = []
-    problem = None
+    problem = ""
     for signed in filter(None, [document.policy]):
         body = signed.body
         try:

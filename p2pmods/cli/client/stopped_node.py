@@ -21,7 +21,7 @@ from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
 from p2pmods.config.privacy import Privacy
-from p2pmods.config.team_document import read_documents
+from p2pmods.config.team_document import read_documents, with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
 from p2pmods.control.store_commands import StoreCommands
@@ -91,10 +91,12 @@ def local_files_in(store: Store, config: Config | None) -> LocalFiles:
     """Put the rules and signers of `config` and its teams into effect in `store`, and return a node's view."""
     if config is None:
         return LocalFiles(store, None)
-    teams = []
-    with suppress(BrokenFile):  # A node would not be in the teams either.
+    try:
         teams = read_memberships(config).all_teams
-    documents = read_documents(config.data, teams).values()
+        documents = list(read_documents(config.data, teams).values())
+    except BrokenFile:  # A node would not be in the teams either, but their policies would apply.
+        teams = []
+        documents = with_policy_copies(config.data, ())
     rules = Rules(config.deny, config.allow, TeamRestrictions.of(documents).rules)
     store.set_rules(lambda: rules)
     removed = SharedPaths.from_config(config, teams, documents).removed_signers

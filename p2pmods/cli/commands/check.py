@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
+from itertools import starmap
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client.control_api import find_node
@@ -28,8 +29,10 @@ from p2pmods.cli.report.projects import direct_files_advice
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural, table, warn
+from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
+from p2pmods.control.team_health import missing_policy_problem, saved_policy_problems
 from p2pmods.errors import StoreInUse, UserError, printable
 from p2pmods.gocmd.arguments import plain_build
 from p2pmods.gocmd.build_mode import BuildMode, missing_direct_files
@@ -38,6 +41,7 @@ from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.policy.marks import Mark, MarkState
 from p2pmods.policy.rule_warnings import rule_warnings
+from p2pmods.problems import Code
 from p2pmods.projects.limits import ProjectLimits
 from p2pmods.projects.registry import Projects
 from p2pmods.projects.required_files import (
@@ -52,15 +56,18 @@ from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.pinned import pinned_path
 from p2pmods.suggested_commands import quoted, suggest
+from p2pmods.system.state_files import BrokenFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.reports.cli_json_output import CheckReport
+    from p2pmods.reports.mesh import SwarmReport
     from p2pmods.reports.modules import DeniedVersion, LocationsReport
 
 EXIT_READY: Final = 0
@@ -155,8 +162,9 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
 
 @contextmanager
 def _team_policy(config: Config) -> Iterator[None]:
-    """In a CI job, run a node during the block. Raises UserError unless it gets the team's current policy."""
+    """Raise UserError if a team's policy is unknown. A CI job needs the latest one, and runs a node in the block."""
     if (ticket := config.swarm.ticket) is None or not ticket.label:
+        _require_policies(config, find_node(config.data))
         yield
         return
     from p2pmods.cli.client.node_lease import leased_node
@@ -164,13 +172,29 @@ def _team_policy(config: Config) -> Iterator[None]:
     with leased_node({"data": str(config.data)}) as node:
         name = config.swarm.name
         found = next((item.get("membership") for item in node.get("swarms")["swarms"] if item["name"] == name), None)
-        if found is None or not found["is_current"] or found["state"] != "ci" or found["policy_problem"]:
+        is_latest = found and found["is_current"] and found["state"] == "ci" and not found["policy_problem"]
+        if not is_latest and (found is None or found["state"] != "member"):
             cause = found and (found["refusal"] or found["policy_problem"])
             raise UserError(
                 f"cannot get the policy of team {name}: {printable(cause or 'no member is reachable', 300)}",
                 hint="check the value of P2PMODS_SWARM, and that a member is online at one of its addresses",
             )
+        _require_policies(config, node)
         yield
+
+
+def _require_policies(config: Config, node: RunningNode | None) -> None:
+    """Raise UserError if a team's policy is unknown, and warn if only an earlier one applies."""
+    swarms: list[SwarmReport] = [] if node is None else node.get("swarms", {"wait": "policy"})["swarms"]
+    running = {team["name"]: team["membership"] for team in swarms if "membership" in team}
+    problems = list(filter(None, starmap(missing_policy_problem, running.items())))
+    with suppress(BrokenFile):  # The last good policies of all teams apply then.
+        others = [team for team in read_memberships(config).all_teams if team.name not in running]
+        problems += saved_policy_problems(config.data, others)
+    for problem in problems:
+        if problem.code == Code.POLICY_UNKNOWN:
+            raise UserError(problem.text, hint=problem.hint)
+        warn(str(problem))
 
 
 def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:

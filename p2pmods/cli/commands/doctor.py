@@ -74,6 +74,7 @@ _LABELS: Final = {
     "HTTPS": "HTTPS",
     "bucket": "Bucket",
     "team": "Team",
+    "policy": "Team policy",
     "peers": "Peers",
     "firewall": "Firewall",
     "network": "LAN",

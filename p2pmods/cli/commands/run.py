@@ -22,9 +22,11 @@ from p2pmods.cli.terminal.progress import live_text, waiting
 from p2pmods.cli.terminal.status_bar import BottomRow
 from p2pmods.config.joined_swarms import Memberships
 from p2pmods.config.load import load_offline, load_private
+from p2pmods.control.team_health import missing_policy_problem
 from p2pmods.errors import P2pmodsError, UserError, describe_error
 from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
 from p2pmods.gocmd.build_mode import BuildMode
+from p2pmods.problems import Code
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.gocmd.project import Project
+    from p2pmods.reports.mesh import SwarmsReport
 
 PROGRESS_DELAY: Final = 1.5  # Seconds before the progress line appears below the command's output.
 _ERRORS_AS_DATA_FLAGS: Final = frozenset(
@@ -51,6 +54,7 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
     project = _project(go)
     with leased_node(flags) as node, _module_cache(fresh=fresh) as changes:
         _warn_of_unset_team(node, data_directory_from_flags(flags))
+        is_policy_unknown = _wait_for_policies(node)
         session = open_session(
             node,
             project.sums if project else None,
@@ -80,6 +84,8 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
         lines = _end_session(
             session, outcome, fresh=fresh, is_offline=is_offline, keep_for_descendants=not is_go_only
         )
+        if is_policy_unknown:  # The reason may have scrolled far away.
+            lines.append("p2pmods: warning: the modules were not checked against the team's policy")
         if flags.get("peers"):
             _warn_of_unreachable_peers(node)
         warnings, has_bypassed = ([], False) if refusal else guard.check_after()
@@ -107,6 +113,16 @@ def _warn_of_unset_team(node: RunningNode, data: Path) -> None:
             return  # Spare the node the work of a status report.
         if problem := node.get("status").get("settings", {}).get("unset_team"):
             warn(problem)
+
+
+def _wait_for_policies(node: RunningNode) -> bool:
+    """Wait briefly for the teams' policies, and warn about any that is missing. Return whether one is unknown."""
+    report: SwarmsReport = node.get("swarms", {"wait": "policy"})
+    teams = [(team["name"], team["membership"]) for team in report["swarms"] if "membership" in team]
+    problems = list(filter(None, (missing_policy_problem(*team, wants_latest=True) for team in teams)))
+    for problem in problems:
+        warn(str(problem))
+    return any(problem.code == Code.POLICY_UNKNOWN for problem in problems)
 
 
 def _warn_of_unreachable_peers(node: RunningNode) -> None:

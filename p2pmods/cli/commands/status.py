@@ -51,8 +51,17 @@ from p2pmods.cli.terminal.output import (
 from p2pmods.config.broken_files import unreported_problems
 from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.health import Finding, attention, find_problems, open_to, settings_report, unreported
-from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, verdict
+from p2pmods.control.health import (
+    Finding,
+    attention,
+    find_problems,
+    open_to,
+    policy_finding,
+    settings_report,
+    unreported,
+)
+from p2pmods.control.team_health import saved_policy_problems
+from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, teams, verdict
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
@@ -158,7 +167,12 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
 def problems_of(report: StatusReport, data: Path) -> list[Finding]:
     """Return the problems that both `status` and `doctor` report."""
     route = () if is_server(report) else check_private_route(data, report["go"])
-    return [*find_problems(report), *(finding for finding in route if finding.remedy is not None)]
+    findings = [*find_problems(report), *(finding for finding in route if finding.remedy is not None)]
+    if report["api"] is None and teams(report["swarms"]):
+        with suppress(UserError):
+            saved = read_memberships(load_settings({"data": str(data)}, show_notices=False))
+            findings[:0] = map(policy_finding, saved_policy_problems(data, saved.all_teams))
+    return findings
 
 
 def _saved_swarms(config: Config) -> list[SwarmReport]:
