@@ -76,7 +76,7 @@ class SwarmControl(Protocol):
     async def join_public(self) -> list[str]:
         """Rejoin the public swarm, and return the addresses at which peers can reach this node. Raises UserError."""
 
-    async def leave(self, name: str) -> bool:
+    async def leave(self, name: str, *, is_uninstalling: bool = False) -> bool:
         """Leave the swarm. Return False if the node was not in it. Raises UserError."""
 
     def invite_for(self, name: str) -> PrivateSwarm | None:
@@ -290,7 +290,7 @@ async def _join(node: CommandTarget, request: CommandRequest) -> JoinReport:
 
 @command("DELETE", "swarms")
 async def _leave(node: CommandTarget, request: CommandRequest) -> object:
-    return {"left": await node.swarms.leave(request.rest)}
+    return {"left": await node.swarms.leave(request.rest, is_uninstalling="uninstall" in request.query)}
 
 
 @command("GET", "teams")

@@ -33,7 +33,7 @@ from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_document import with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
+from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError, printable
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
@@ -88,7 +88,7 @@ if TYPE_CHECKING:
 # The subdirectory of the data directory that contains one directory for each team.
 SWARMS_DIRECTORY: Final = "swarms"
 # The ports for teams. The range is fixed so that a firewall rule can allow it.
-TEAM_PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)
+TEAM_PORTS: Final = range(TEAM_PORT, TEAM_PORT + MAX_SWARMS)
 
 log = structlog.get_logger()
 
@@ -307,6 +307,9 @@ class Swarms:
             new = memberships.teams[swarm.name]
             if old is not None and old.secret != new.secret:
                 await self.rotation.adopt_invite(old, new)
+            if not self.teams() and has_custom_sumdb(self._config) and self._config.peer_listen is None:
+                with suppress(OSError):  # The saved port is that of a former swarm; see `_main_swarm`.
+                    (self._config.data / PORT_FILE).unlink()
             await self._apply(memberships, new.setting)
             if old is not None and (sync := self._administered.syncs.get(new.name)) is not None:
                 sync.on_new_ticket()
@@ -325,13 +328,14 @@ class Swarms:
             await self._apply((await self._load()).with_public(is_member=True), PUBLIC_SWARM)
             return list(map(str, self._endpoints(PUBLIC_SWARM)))
 
-    async def leave(self, name: str) -> bool:
+    async def leave(self, name: str, *, is_uninstalling: bool = False) -> bool:
         """Leave the public swarm, or leave a joined team and delete its secret. Raises UserError.
 
         Returns False if the node was not in the public swarm, or had not joined the team by command. If a damaged
-        file leaves the teams unknown, it leaves all of them, and the file is kept as a backup.
+        file leaves the teams unknown, it leaves all of them, and the file is kept as a backup. A team in the
+        `swarm` setting is told only if `is_uninstalling`, because the node otherwise stays in it.
         """
-        if name in self._memberships.joined and name not in self._memberships.without_team(name).teams:
+        if name in self.teams() and (is_uninstalling or name not in self._memberships.without_team(name).teams):
             if (sync := self._administered.syncs.get(name)) is not None:
                 await sync.announce_leaving()
             elif (mesh := self.find_mesh(self._memberships.teams[name].setting)) is not None:
@@ -480,11 +484,12 @@ class Swarms:
     def _main_swarm(self) -> SwarmSetting:
         """Return the swarm for which the main port is reserved, whether or not the node is in it now.
 
-        A node with a custom checksum database can never join the public swarm, so its first team gets the port,
-        unless that team already has another.
+        A node with a custom checksum database can never join the public swarm, so `peer_listen` is for its first
+        team, unless that team already has another port. Earlier releases gave it the main port even without that
+        setting, and it keeps a port that it has saved.
         """
-        team = self._memberships.configured
-        if team is None and has_custom_sumdb(self._config):
+        team, config = self._memberships.configured, self._config
+        if team is None and has_custom_sumdb(config) and (config.peer_listen or read_port(config.data / PORT_FILE)):
             team = next(iter(self._memberships.joined.values()), None)
             if team is not None and read_port(swarm_directory(self._config.data, team.setting) / PORT_FILE):
                 team = None
@@ -593,6 +598,10 @@ class Swarms:
             self.rotation.attach(runner.mesh)
         if runner.mesh.team_id and (parts := self._parts) is not None:
             self._administered.attach(runner.mesh, lambda: parts.key.private, parts.store.audit)
+        if runner.setting != PUBLIC_SWARM:  # A host in `peers` may be a member that is not a server.
+            runner.mesh.add_addresses(
+                Address(peer.host, TEAM_PORT) for peer in self._config.peers if peer.port == PEER_PORT
+            )
         self.on_change()
 
     async def watch_private_patterns(self, *, task_status: trio.TaskStatus[None]) -> None:

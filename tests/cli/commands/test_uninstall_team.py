@@ -27,7 +27,7 @@ async def wait_present(user, *names):
     await wait_until(is_so, interval=0.2)
 
 
-@pytest.mark.parametrize("kind", ["running", "stopped"])
+@pytest.mark.parametrize("kind", ["running", "stopped", "server"])
 async def test_teammates_learn_that_the_machine_has_left(machine, kind):
     ann, bob = machine("ann"), machine("bob")
     invite, _ = await create(ann)
