@@ -22,10 +22,9 @@ from p2pmods.config.joined_swarms import (
 )
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import collect, is_usable, parse_raw_value
-from p2pmods.config.team_document import document_path, read_document
+from p2pmods.config.team_document import read_document
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import (
-    NO_PATTERNS,
     join_patterns,
     parse_team_patterns,
     subtract_patterns,
@@ -86,7 +85,7 @@ def new_recovery_code() -> str:
 
 def is_unfinished(data: Path, team: PrivateSwarm) -> bool:
     """Return whether `team create` was killed before it had written the document of `team`."""
-    return bool(team.team_id) and team.ticket is None and not document_path(data, team.name).exists()
+    return bool(team.team_id) and team.ticket is None and read_document(data, team) is None
 
 
 def team_to_create(
@@ -160,7 +159,9 @@ def team_to_accept(data: Path, team: PrivateSwarm) -> PrivateSwarm:
     if not team.team_id:
         raise no_administrator_error(team.name)
     saved = read_document(data, team)
-    added = NO_PATTERNS if saved is None else subtract_patterns(saved.policy.private, team.all_patterns)
+    if saved is None or not saved.policies:
+        raise UserError(f"the policy of team {team.name} is unknown", hint=f"run `{suggest('status')}` to see why")
+    added = subtract_patterns(saved.policy.private, team.all_patterns)
     reject_public_patterns(data, added, os.environ)
     try:
         return team.with_patterns(join_patterns(team.all_patterns, added), is_shared=not team.withheld)

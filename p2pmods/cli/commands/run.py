@@ -20,13 +20,13 @@ from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.cli.terminal.progress import live_text, waiting
 from p2pmods.cli.terminal.status_bar import BottomRow
-from p2pmods.config.joined_swarms import Memberships
+from p2pmods.config.joined_swarms import Memberships, parse_swarm_setting
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.control.team_health import missing_policy_problem
 from p2pmods.errors import P2pmodsError, UserError, describe_error
 from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
 from p2pmods.gocmd.build_mode import BuildMode
-from p2pmods.problems import Code
+from p2pmods.problems import Code, Problem
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -118,8 +118,14 @@ def _warn_of_unset_team(node: RunningNode, data: Path) -> None:
 def _wait_for_policies(node: RunningNode) -> bool:
     """Wait briefly for the teams' policies, and warn about any that is missing. Return whether one is unknown."""
     report: SwarmsReport = node.get("swarms", {"wait": "policy"})
-    teams = [(team["name"], team["membership"]) for team in report["swarms"] if "membership" in team]
-    problems = list(filter(None, (missing_policy_problem(*team, wants_latest=True) for team in teams)))
+    teams = {team["name"]: team["membership"] for team in report["swarms"] if "membership" in team}
+    problems = list(filter(None, (missing_policy_problem(*team, wants_latest=True) for team in teams.items())))
+    with contextlib.suppress(ValueError):  # The variable is unset or invalid.
+        wanted = parse_swarm_setting(os.environ.get("P2PMODS_SWARM", ""))
+        if wanted.team_id and wanted.name not in teams:
+            text = f"the policy of team {wanted.name} is unknown, because the node was started without P2PMODS_SWARM"
+            advice = "set P2PMODS_DATA to a directory on which no node is running"
+            problems.append(Problem(text, advice, Code.POLICY_UNKNOWN))
     for problem in problems:
         warn(str(problem))
     return any(problem.code == Code.POLICY_UNKNOWN for problem in problems)

@@ -40,6 +40,16 @@ async def test_commands_report_a_damaged_document_whether_or_not_the_node_runs(m
             [finding] = [item for item in checks if item["name"] == "policy"]
             assert "document-office.json is damaged" in finding["text"]
             assert finding["ok"] == (expected == PREVIOUS)
+    assert UNKNOWN in await fails(ann, "team", "policy", "accept", "--yes")
+
+
+async def test_job_says_so_if_the_running_node_is_not_in_its_team(machine):
+    ann, runner = machine("ann"), machine("runner")
+    await create(ann)
+    value = (await succeeds(ann, "team", "invite", "--ci", "runners")).strip()
+    await runner.set_up("init", "other")
+    assert "policy" not in (await runner.run("run", "--", "true")).err
+    assert UNKNOWN in (await runner.run("run", "--", "true", P2PMODS_SWARM=value)).err
 
 
 @pytest.mark.slow
