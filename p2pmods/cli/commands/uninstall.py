@@ -72,7 +72,7 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
     # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
     go_parts, cache_parts = _go_setting_parts(directories), _build_cache_parts(directories)
-    teams = {directory: team_leave.teams_to_leave(directory) for directory in owned}
+    teams = {directory: team_leave.teams_to_leave(directory) for directory in used}
     parts = [*go_parts, *_team_parts(teams), *_running_parts(used), *cache_parts, *_file_parts(owned)]
     if parts:
         echo("This will remove or undo:")

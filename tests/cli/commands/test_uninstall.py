@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ import trio
 
 from p2pmods.cli.commands.uninstall import program_removal_command
 from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit
+from p2pmods.store.datadir.lifecycle import reason_not_to_delete
 from tests.cli.commands.test_service import SYSTEMCTL
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
@@ -249,3 +251,13 @@ def test_removal_command_matches_the_installer(
 def test_line_in_a_shell_startup_file_is_pointed_out(home: Path) -> None:
     (home / ".bashrc").write_text('alias a=b\neval "$(_P2PMODS_COMPLETE=bash_source p2pmods)"\n')
     assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_in_process("uninstall").out
+
+
+def test_every_documented_file_belongs_to_the_data_directory(tmp_path: Path) -> None:
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "interfaces.md").read_text("utf-8")
+    table = page[page.index("| `modules/` |") :].partition("\n\n")[0]
+    for row in table.splitlines():
+        for name in re.findall("`([^`/]+)[^`]*`", row.split("|")[1]):
+            (tmp_path / name.lower()).touch()
+    assert (tmp_path / "used.json").exists()
+    assert reason_not_to_delete(tmp_path) is None
