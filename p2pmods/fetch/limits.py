@@ -22,7 +22,7 @@ class SearchLimits:
     # The upstream's head start for a metadata file, before providers are asked too.
     upstream_head_start: float = 10.0
     # How long a prefix probe waits for peers after the upstream has failed, if another module has the package.
-    redundant_probe_timeout: float = 1.0
+    redundant_probe_timeout: float = 0.5
     # The teammates' head start for a private zip that may come over a VPN, before its origin is asked too.
     vpn_head_start: float = 0.5
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing

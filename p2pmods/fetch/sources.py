@@ -328,7 +328,12 @@ class Search:
 
         For metadata, the home sends the file. For a zip, it names peers that have it, or grants this node the lease
         to download it from the bucket or else the upstream.
+
+        During an outage, an `.info` file is left to `providers`, because a prefix probe must not wait until the home
+        has noticed the outage too.
         """
+        if self._key.kind is FileKind.INFO and self._sources.upstream.is_unreachable:
+            return None
         if self._sources.peers is not None:
             await self._sources.peers.fetcher.wait_warmed_up()
         if (peers := self._directory_peers()) is None:

@@ -157,7 +157,14 @@ class Mesh:
             for part in (self.directory, self.links, self.members, self.piece_lists, self.relay, self._surveys):
                 await core.start(part.run)  # A failure of any of these ends the mesh, and its owner builds a new one.
             self._services.start_soon(supervised, "cache advertisement", self.store_advertiser.run)
-            for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
+            for work in (
+                self.roles,
+                self.replication,
+                self._upload_policy,
+                self._identification,
+                self.holders,
+                watch,
+            ):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
             self._services.start_soon(
                 supervised, "peer identification", self._identification.identify_unlinked_members

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from p2pmods.node.build_replication import ReplicationParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.node.swarms import Swarms
     from p2pmods.reports.status import BucketReport
     from p2pmods.sharing.bucket_writer import BucketWriter
 
@@ -84,10 +85,16 @@ def build_sharing(
             services=(relay.serve, reports.serve, build_cache.serve, *replication.services),
         )
         swarms.build(parts, replication.seed_queue)
+        upstream.client.on_suspicion(partial(_check_teammates, swarms))
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
     return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer, bucket_report=bucket_report)
+
+
+def _check_teammates(swarms: Swarms) -> None:
+    for mesh in swarms.meshes():
+        mesh.holders.check_teammates()
 
 
 def _bucket_report(config: Config, reader: BucketReader | None, writer: BucketWriter | None) -> BucketReport | None:

@@ -238,6 +238,10 @@ class Upstream:
             clients = self._clients_for(self.steps)
         return await (clients.anonymous_sumdb if anonymous else clients.sumdb).fetch(name, endpoint, url)
 
+    def on_suspicion(self, callback: Callable[[], None]) -> None:
+        """Set the function to call when the outage of a proxy or a Git host seems to begin."""
+        self._reachability.on_suspicion = callback
+
     def on_offline(self, callback: Callable[[], None]) -> None:
         """Set the function to call when no upstream host responds anymore."""
         self._reachability.on_offline = callback

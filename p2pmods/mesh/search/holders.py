@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
+from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.directory.rendezvous import homes
@@ -39,6 +40,8 @@ MAX_LIKELY_HOLDERS: Final = 3  # for one version
 MAX_REMEMBERED_VERSIONS: Final = 4096
 # Seconds in which a teammate must show that it is online. This is enough for a dial-back to fail.
 SILENCE_TIMEOUT: Final = 2.5
+HOME_SILENCE_TIMEOUT: Final = 0.5  # the same for its role as a home, which another teammate can take over
+CHECK_TIMEOUT: Final = 15.0  # seconds for which a check waits; longer than the link to a dead teammate stays open
 
 
 class Holders:
@@ -65,6 +68,9 @@ class Holders:
         self._pollers = pollers
         self._remembered: BoundedDict[ModuleVersion, tuple[str, ...]] = BoundedDict(MAX_REMEMBERED_VERSIONS)
         self._last_provider = ""
+        self._check_wanted = trio.Event()
+        self._silent: set[str] = set()  # teammates whose response to a check is overdue
+        self._silent_since: dict[str, float] = {}  # the start of each check in progress
 
     def stages(self, module: ModuleVersion) -> list[list[str]]:
         """Return the peers to ask before a survey, in groups whose members are asked together.
@@ -145,14 +151,56 @@ class Holders:
         self._last_provider = node
 
     def _reachable(self, nodes: Iterable[str]) -> list[str]:
-        skipped = self._bans.unreachable_nodes() | {self._links.node_id}
+        skipped = self._bans.unreachable_nodes() | self._silent | {self._links.node_id}
         return [node for node in dict.fromkeys(nodes) if node not in skipped]
+
+    def check_teammates(self) -> None:
+        """Start to check all teammates at once, because some may have failed together with an upstream host.
+
+        Each step of a command would otherwise find a dead teammate by itself, and their waits would add up.
+        """
+        if not self._policy.is_public:
+            self._check_wanted.set()
+
+    async def run(self) -> None:
+        """Carry out the checks until canceled."""
+        while True:
+            await self._check_wanted.wait()
+            async with open_tasks() as tasks:
+                for node in self.online():
+                    tasks.start_soon(self._check, node)
+            self._check_wanted = trio.Event()
+
+    async def _check(self, node: str) -> None:
+        self._silent_since[node] = trio.current_time()
+        try:
+            with suppress(PeerRefused):
+                await self._links.ask(node, WhichByHash(()), HOME_SILENCE_TIMEOUT)
+        except PeerError:
+            self._bans.homes.ban(node, now=trio.current_time(), timed_out=True)
+            await self._skip_while_silent(node)
+        finally:
+            del self._silent_since[node]
+
+    async def _skip_while_silent(self, node: str) -> None:
+        """Skip a teammate that exceeds SILENCE_TIMEOUT, until it responds or its link is closed."""
+        deadline = trio.current_time() + CHECK_TIMEOUT
+        try:
+            await (await self.request(node, WhichByHash(()), deadline=deadline)).discard()
+        except PeerError:
+            if node in self._links.linked():  # Without a link, its ban is enough.
+                self._silent.add(node)
+                with suppress(PeerError):
+                    await (await self._links.request(node, WhichByHash(()), deadline=deadline)).discard()
+        finally:
+            self._silent.discard(node)
 
     async def request(self, node: str, message: object, *, deadline: float) -> PeerResponse:
         """Like `Links.request`, but give up early on a teammate that is offline, and avoid a node that has failed.
 
         A teammate may need time to hash a zip, so one that is late gets a second request that takes no time to
-        answer. One that has just failed is still asked if it has a link, but it gets only a moment to respond.
+        answer. One that has just failed is still asked if it has a link, but it gets only a moment to respond. The
+        time for which a check has already waited counts too.
         """
         has_failed = self._bans.unreachable.is_banned(node, now=trio.current_time())
 
@@ -160,8 +208,10 @@ class Holders:
             return await self._links.request(node, message, deadline=deadline)
 
         async def probe() -> PeerResponse:
+            now = trio.current_time()
+            left = 0 if has_failed else self._silent_since.get(node, now) + SILENCE_TIMEOUT - now
             with suppress(PeerRefused):
-                await self._links.ask(node, WhichByHash(()), DEFAULT_HEAD_START if has_failed else SILENCE_TIMEOUT)
+                await self._links.ask(node, WhichByHash(()), max(left, DEFAULT_HEAD_START))
             raise NoResult
 
         try:

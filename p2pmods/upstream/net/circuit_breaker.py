@@ -38,8 +38,8 @@ TRIAL_TIMEOUT: Final = 10.0  # seconds after which a new attempt may start if th
 # Seconds that a fail-fast attempt gets for a host that is already in an outage. A host that is back usually needs
 # less, and a background probe notices one that needs more.
 RETRIAL_TIMEOUT: Final = 0.3
-# Seconds that it gets just after another host's outage has begun, so that one command does not wait in full for each.
-SHARED_OUTAGE_TIMEOUT: Final = 1.0
+# Seconds that it gets for a host that has not responded since another host's outage began, and may have failed too.
+SHARED_OUTAGE_TIMEOUT: Final = 0.5
 ROUTE_PREFIX: Final = "route "
 
 
@@ -75,6 +75,7 @@ class HostReachability:
         self._last_request_at: dict[str, float] = {}
         self._last_probe_at: dict[str, float] = {}
         self.on_request: Callable[[], None] = lambda: None  # called before each request to any host
+        self.on_suspicion: Callable[[], None] = lambda: None  # called when a host or route is late or first fails
         self.on_offline: Callable[[], None] = lambda: None  # called when the node goes offline
         self.on_online: Callable[[], None] = lambda: None  # called when a host responds after the node was offline
 
@@ -174,8 +175,10 @@ class HostReachability:
         usual = 2 * self._last_step.get(host, 0.0)
         if host in self._outages:
             return max(RETRIAL_TIMEOUT, usual)
-        if any(now - outage.since < TRIAL_TIMEOUT for outage in self._outages.values()):
-            return max(SHARED_OUTAGE_TIMEOUT, usual)
+        last_contact = self._last_contact_at.get(host, -math.inf)
+        attempts = [outage.last_attempt_at for outage in self._outages.values() if outage.since >= last_contact]
+        if attempts and (self._is_network_down or now - max(attempts) < PROBE_DURATION):
+            return max(self.unresponsive_timeout(SHARED_OUTAGE_TIMEOUT), usual)
         return math.inf
 
     def mark_unresponsive(self, host: str, *, started: float, waited: float = 0.0) -> None:
@@ -199,6 +202,10 @@ class HostReachability:
         if outage is not None and outage.blocked_until is None:
             del self._outages[host]
 
+    def route_passed(self, route: str, *, elapsed: float) -> None:
+        """Record how long a route took to connect. A slow tunnel says nothing about the rest of the network."""
+        self._last_step[route] = elapsed
+
     def failed(self, host: str, *, started: float, now: float) -> None:
         """Record that a request that began at `started` could not reach `host`. Concurrent failures count as one."""
         if self._last_response_at.get(host, -math.inf) > started:
@@ -210,6 +217,8 @@ class HostReachability:
 
     def _set_outage(self, host: str, outage: Outage) -> None:
         was_down = self._is_network_down
+        if host not in self._outages:
+            self.on_suspicion()
         self._outages[host] = outage
         if self._is_network_down and not was_down:
             self.on_offline()

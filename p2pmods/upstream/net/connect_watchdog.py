@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 LOCAL_REPLY_THRESHOLD: Final = 0.01
 # The share of its timeout that an attempt gets even if others began waiting for the host earlier.
 MIN_TIMEOUT_FRACTION: Final = 0.4
+# The share of the time until a host is unresponsive after which the node suspects an outage.
+SUSPICION_FRACTION: Final = 1 / 3
 
 T = TypeVar("T")
 
@@ -69,7 +71,11 @@ class ConnectWatchdog:
     async def _fail_on_timeout(self) -> NoReturn:
         reachability = self._reachability
         limit = reachability.max_fail_fast_wait(self._host, now=self._started_at) if is_fail_fast() else math.inf
-        await self._wait_for_timeout(min(reachability.unresponsive_timeout(self._unresponsive_timeout), limit))
+        first_timeout = min(reachability.unresponsive_timeout(self._unresponsive_timeout), limit)
+        if not reachability.is_in_outage(self._host):
+            await self._wait_for_timeout(first_timeout * SUSPICION_FRACTION)
+            reachability.on_suspicion()
+        await self._wait_for_timeout(first_timeout)
         reachability.mark_unresponsive(self._host, started=self._last_reply_at or self._started_at)
         timeout = min(fail_fast_timeout(), self._connect_timeout)
         await self._wait_for_timeout(min(timeout, limit))

@@ -123,10 +123,12 @@ class HostChecker:
         """
         key = ROUTE_PREFIX + route.name
         attempts = [Attempt(passed.wait, self._test_delay(key)), Attempt(partial(self._test_route, route))]
+        started = trio.current_time()
         try:
-            if not self._reachability.begin_attempt(key, now=trio.current_time()):
+            if not self._reachability.begin_attempt(key, now=started):
                 with suppress(ConnectTimeout):
                     await self._watchdog(self._reachability, key).watch(partial(race, attempts))
+                    self._reachability.route_passed(key, elapsed=trio.current_time() - started)
                     self._route_responded(key)
                     return
         finally:

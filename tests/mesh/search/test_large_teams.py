@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.protocol.transfer.messages import BUSY, ZIP, GetByHash, GetManifest
+from p2pmods.mesh.search.holders import SILENCE_TIMEOUT
+from p2pmods.protocol.transfer.messages import BUSY, ZIP, GetByHash, GetManifest, WhichByHash
 from simulations.large_team import DIGEST, Team, download_all, simulate
 from tests.mesh.hostile_peer import never_responding
 
@@ -64,6 +65,44 @@ async def test_members_that_drop_packets_are_waited_for_only_once(nursery, rng):
         start = trio.current_time()
         assert not await requester.download(LIB)
         assert trio.current_time() - start < limit
+
+
+@with_simulated_clock
+async def test_members_that_fail_with_the_upstream_are_found_while_the_command_waits_for_other_things(nursery, rng):
+    team = Team(nursery, rng.choice([4, 12]), rng)
+    requester, holder, *others = team.members.values()
+    holder.modules.add(LIB)
+    silent = {member.node_id for member in rng.sample(others, 2)}
+    for node in silent:
+        team.members[node].is_silent = True
+    nursery.start_soon(requester.holders.run)
+    start = trio.current_time()
+    requester.holders.check_teammates()
+    await trio.sleep(rng.uniform(1, 2))
+    assert requester.holders._bans.homes.banned(now=trio.current_time()) == silent
+    assert await requester.version_lists.ask(LIB.path) == [LIB.version]
+    for _ in range(5):
+        assert await requester.version_lists.ask(LIB.path) == [LIB.version]
+    assert trio.current_time() - start < SILENCE_TIMEOUT + 0.25
+
+
+@with_simulated_clock
+async def test_member_is_asked_again_as_soon_as_it_has_answered_a_check(nursery, rng):
+    team = Team(nursery, 4, rng)
+    requester, holder, *_ = team.members.values()
+    holder.modules.add(LIB)
+
+    wakes_at = trio.current_time() + rng.choice([1.5, 6])
+
+    async def answer_late(call):
+        await trio.sleep_until(wakes_at)
+        await holder._send_inventory(call)
+
+    holder.on(WhichByHash, answer_late)
+    nursery.start_soon(requester.holders.run)
+    requester.holders.check_teammates()
+    await trio.sleep_until(wakes_at + 0.1)
+    assert await requester.download(LIB)
 
 
 @with_simulated_clock

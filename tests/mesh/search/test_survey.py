@@ -18,6 +18,7 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.survey_messages import Survey, SurveyAck, SurveyAnswer
 from p2pmods.protocol.wire.codec import encode
+from tests.mesh.hostile_peer import never_responding
 from tests.mesh.samples import BOB
 from tests.mesh.test_leaves import _leaves_refuse_connections  # noqa: F401 - Leo and Mia accept no connections.
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
@@ -57,6 +58,29 @@ async def test_version_is_found_right_after_it_was_missing(world, cluster, holde
     assert (await requester.get(f"/{LIB.path}/@v/list")).text == f"{LIB.version}\n"
     assert await fetch_statuses(requester) == {200}
     assert (await requester.file(LIB, "zip")).content == data
+
+
+async def test_teammates_are_checked_when_an_outage_begins(world, cluster):
+    ann = await start(cluster, "ann")
+    bob = await start_behind(cluster, "bob", ann)
+    team_mesh(ann).links._handlers[WhichByHash] = never_responding
+    bob.node.upstream._reachability.mark_unresponsive("route git.example.com:22", started=trio.current_time())
+    await wait_until(lambda: ann.node_id not in team_mesh(bob).holders.online())
+
+
+async def test_info_request_goes_to_no_home_first_during_an_outage(world, cluster, monkeypatch):
+    world.publish()
+    ann = await start(cluster, "ann")
+    bob = await start_behind(cluster, "bob", ann)
+    asked = []
+
+    async def ask_home(_fetcher, key, _latency):
+        asked.append(key)
+
+    monkeypatch.setattr("p2pmods.fetch.peers.client.PeerFetcher.metadata", ask_home)
+    monkeypatch.setattr(type(bob.node.upstream), "is_unreachable", True)
+    assert (await bob.file(WIDGET, "info")).status_code == 200
+    assert not asked
 
 
 async def test_file_in_go_sum_is_located_and_downloaded_from_another_directors_leaf(world, cluster):

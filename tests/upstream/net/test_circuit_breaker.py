@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
@@ -16,6 +17,8 @@ from p2pmods.upstream.net.circuit_breaker import (
     CAPTIVE_PORTAL_TTL,
     PROBE_DURATION,
     RETRY_HOLDOFF,
+    ROUTE_PREFIX,
+    SHARED_OUTAGE_TIMEOUT,
     TRIAL_TIMEOUT,
     HostReachability,
 )
@@ -27,6 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.limits import ResourceKind
 
 HOST, OTHER = "proxy.example.com:443", "git.example.com:443"
+ROUTE = ROUTE_PREFIX + OTHER
 
 
 def fail_request(state: HostReachability, host: str = HOST, *, now: float) -> None:
@@ -142,6 +146,52 @@ def test_offline_and_online_callbacks_are_each_called_once() -> None:
     state.succeeded(HOST, now=2)
     state.succeeded(OTHER, now=3)
     assert events == ["lost", "back"]
+
+
+def test_outage_is_suspected_once_for_each_host_and_route() -> None:
+    state, events = HostReachability(), []
+    state.on_suspicion = lambda: events.append("outage")
+    for now in (0, 100):
+        fail_request(state, HOST, now=now)
+        state.mark_unresponsive(ROUTE, started=now)
+    assert len(events) == 2
+
+
+@pytest.mark.usefixtures("autojump_clock")
+@pytest.mark.parametrize(("delay", "expected"), [(0.1, []), (1, ["suspected"])])
+async def test_late_connection_raises_a_suspicion_before_any_outage(delay: float, expected: list[str]) -> None:
+    state, events = HostReachability(), []
+    state.on_suspicion = lambda: events.append("suspected")
+    await ConnectWatchdog(state, HOST, unresponsive_timeout=1.5, connect_timeout=10).watch(partial(trio.sleep, delay))
+    assert events == expected
+    assert not state.has_outage
+
+
+@pytest.mark.parametrize(("dead", "other"), [(HOST, ROUTE), (ROUTE, HOST), (HOST, OTHER)])
+@pytest.mark.parametrize("now", [2, 6 * TRIAL_TIMEOUT])
+def test_host_gets_little_time_during_another_outage_until_it_has_responded(
+    dead: str, other: str, now: float
+) -> None:
+    state = HostReachability()
+    state.succeeded(other, now=0)
+    state.mark_unresponsive(dead, started=1)
+    assert state.max_fail_fast_wait(other, now=now) == SHARED_OUTAGE_TIMEOUT
+    state.succeeded(other, now=now)
+    assert state.max_fail_fast_wait(other, now=now) == math.inf
+
+
+@pytest.mark.parametrize(("dead", "expected"), [(HOST, SHARED_OUTAGE_TIMEOUT), (ROUTE, math.inf)])
+def test_old_outage_shortens_other_waits_only_if_the_node_is_offline(dead: str, expected: float) -> None:
+    state = HostReachability()
+    state.mark_unresponsive(dead, started=0)
+    assert state.max_fail_fast_wait(OTHER, now=2 * PROBE_DURATION) == expected
+
+
+def test_slow_network_gets_more_time_during_another_outage() -> None:
+    state = HostReachability()
+    state.connected(HOST, elapsed=1, now=0)
+    state.mark_unresponsive(HOST, started=1)
+    assert state.max_fail_fast_wait(ROUTE, now=2) == 2
 
 
 def test_recovery_of_one_host_does_not_call_the_online_callback() -> None:

@@ -132,6 +132,22 @@ async def test_outage_is_remembered_for_the_route_until_a_probe_gets_a_reply(tmp
             assert not client.reachability.is_in_outage(route)
 
 
+@pytest.mark.usefixtures("autojump_clock")
+async def test_route_that_has_always_been_slow_can_finish_during_another_outage() -> None:
+    class SlowTunnel:
+        name = "git.example.com:22 via bastion"
+        may_prompt = True
+
+        async def test(self, _watchdog: object) -> None:
+            await trio.sleep(1.2)
+
+    client = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={})
+    with fail_fast(3):
+        await client.host_checker.watch_route(SlowTunnel(), trio.Event())
+        client.reachability.mark_unresponsive("proxy.example.com:443", started=trio.current_time())
+        await client.host_checker.watch_route(SlowTunnel(), trio.Event())
+
+
 @pytest.mark.parametrize("scheme", ["git", "http", "ssh"])
 async def test_host_that_has_accepted_the_connection_may_take_its_time(
     tmp_path: Path, scheme: str, monkeypatch: pytest.MonkeyPatch
