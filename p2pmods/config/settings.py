@@ -382,8 +382,8 @@ class Config:
         may_be_empty=True,
         unset="none",
         meaning="The node connects to these peers at startup and learns about other peers from them. Each entry is "
-        "`HOST` or `HOST:PORT`, and the default port is 3071. Use this [where mDNS does not "
-        "reach](../teams.md#firewalls-subnets-and-vpns).",
+        "`HOST` or `HOST:PORT`, and the default port is 3071; a team then tries 3072 too. Use this [where mDNS does "
+        "not reach](../teams.md#firewalls-subnets-and-vpns).",
     )
     mdns: bool = setting(
         values.parse_bool,
