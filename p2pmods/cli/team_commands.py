@@ -127,15 +127,35 @@ def team_list(name: str | None, data: Path | None, as_json: bool) -> None:
 def team_remove(member: str, name: str | None, is_sure: bool, data: Path | None) -> None:
     """Remove a member or a CI value.
 
-    NAME is a member's name or ID, or the label of a CI value. This changes the team's secret, and voids all open
-    invites except CI values. Offline members get the new secret when they return.
+    NAME is a machine's name or ID, or the label of a CI value. The machine may also be one that has left, or that
+    waits for approval. This changes the team's secret, and voids all open invites except CI values. Offline members
+    get the new secret when they return.
 
     Examples:
       p2pmods team remove bobs-laptop
     """
-    from p2pmods.cli.commands.team import remove
+    from p2pmods.cli.commands.team_membership import remove
 
     remove(member, name, data, skip_confirmation=is_sure)
+
+
+@team.command(name="approve")
+@click.argument("members", metavar="NAME...", nargs=-1, required=True)
+@_team_option
+@yes_option
+@data_option
+def team_approve(members: tuple[str, ...], name: str | None, is_sure: bool, data: Path | None) -> None:
+    """Admit a machine that waits for approval.
+
+    A machine waits if it joined while an administrator elsewhere was removing a member. NAME is its name or ID from
+    `p2pmods team list`, or that of a removed machine. This voids all open invites except CI values.
+
+    Examples:
+      p2pmods team approve dans-laptop
+    """
+    from p2pmods.cli.commands.team_membership import approve
+
+    approve(members, name, data, skip_confirmation=is_sure)
 
 
 @team.command(name="leave")
@@ -183,7 +203,7 @@ def admin_add(member: str, name: str | None, data: Path | None) -> None:
     Examples:
       p2pmods team admin add alices-laptop
     """
-    from p2pmods.cli.commands.team import set_admin
+    from p2pmods.cli.commands.team_membership import set_admin
 
     set_admin(member, name, data, is_admin=True)
 
@@ -201,7 +221,7 @@ def admin_remove(member: str, name: str | None, data: Path | None) -> None:
     Examples:
       p2pmods team admin remove bobs-laptop
     """
-    from p2pmods.cli.commands.team import set_admin
+    from p2pmods.cli.commands.team_membership import set_admin
 
     set_admin(member, name, data, is_admin=False)
 

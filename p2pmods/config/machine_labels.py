@@ -90,9 +90,11 @@ def matching_members(text: str, names: Mapping[str, str]) -> list[str]:
     return by_id or [node for node, name in names.items() if wanted and name.casefold() == wanted]
 
 
-def find_member(text: str, names: Mapping[str, str]) -> str:
-    """Return the one ID in `names` that `text` refers to. Raises UserError."""
+def find_member(text: str, names: Mapping[str, str], others: Mapping[str, str] | None = None) -> str:
+    """Return the one ID in `names` that `text` refers to, or else the one in `others`. Raises UserError."""
     found = matching_members(text, names)
+    if others and not found:
+        return find_member(text, others)
     if len(found) > 1:
         labels = ", ".join(sorted(node_label(node, names) for node in found)[:10])
         raise UserError(f"{printable(text)} matches several teammates: {labels}", hint="use the ID instead")

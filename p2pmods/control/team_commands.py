@@ -33,6 +33,12 @@ def _field(body: Mapping[str, Any], name: str, kind: type[T]) -> T:
     return value
 
 
+def _names(body: Mapping[str, Any]) -> list[str]:
+    if not (names := _field(body, "members", list)) or not all(type(name) is str for name in names):
+        raise BadRequest('invalid request: "members" must be a list of names')
+    return names
+
+
 async def edit_team(admin: Administration, projects: ProjectReports, body: Mapping[str, Any]) -> object:
     """Carry out the `action` in the body of `POST teams/NAME`."""
     try:
@@ -48,13 +54,16 @@ async def edit_team(admin: Administration, projects: ProjectReports, body: Mappi
             case "appoint" | "dismiss":
                 member, code = _field(body, "member", str), _field(body, "code", str)
                 return {"node_id": await admin.set_admin(member, code, is_admin=action == "appoint")}
+            case "approve":
+                return {"told": await admin.approve(_names(body))}
             case "refresh":
                 await admin.refresh()
                 return {}
             case "preview_policy" | "set_policy":
                 policy = await trio.to_thread.run_sync(parse_policy, text := _field(body, "text", str))
                 if action == "set_policy":
-                    return {"told": await admin.set_policy(text)}
+                    replaced = _field(body, "replaced", str) if "replaced" in body else None
+                    return {"told": await admin.set_policy(text, replaced)}
                 return {"denied": await trio.to_thread.run_sync(_denied_needs, policy, projects, admin)}
     except ValueError as error:
         raise BadRequest(f"invalid request: {error}") from error

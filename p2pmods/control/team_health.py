@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from p2pmods.config.machine_labels import node_label, short_id
 from p2pmods.config.team_document import read_document
 from p2pmods.errors import printable
 from p2pmods.problems import Code, Problem
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
     from pathlib import Path
 
     from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.reports.team import MembershipReport
+    from p2pmods.reports.team import MembershipReport, NonMember
+
+MAX_LABELS: Final = 10  # machines that one message names
 
 
 def access_problem(name: str, membership: MembershipReport) -> Problem | None:
     """Return why this machine is not, or not yet, in the team `name`."""
     name, refusal, expires = printable(name), printable(membership["refusal"] or "", 300), membership["expires"]
     again = "ask an administrator for a new invite, which `p2pmods team invite` prints"
+    if node := membership.get("waiting_id"):
+        again = f"ask an administrator to run `p2pmods team approve {short_id(node)}`"
     if membership["state"] == "refused":
         return Problem(f"team {name} does not accept this machine: {refusal}", again)
     if membership["state"] != "pending" or membership["policy_problem"]:  # It has joined, but lost the document.
@@ -80,6 +85,8 @@ def saved_policy_problems(data: Path, teams: Iterable[PrivateSwarm]) -> Iterator
 def policy_problems(name: str, membership: MembershipReport) -> Iterator[Problem]:
     """Yield what needs the attention of a machine that is in the team `name`."""
     name = printable(name)
+    if membership.get("is_administrator"):
+        yield from _decisions(name, membership)
     if membership["is_forked"]:
         text = f"team {name} needs a new secret, because two administrators removed members at the same time"
         yield Problem(text, "start p2pmods on an administrator's machine")
@@ -89,6 +96,31 @@ def policy_problems(name: str, membership: MembershipReport) -> Iterator[Problem
             f"the policy of team {name} has new private paths, which are only hidden from peers so far: {paths}",
             "ask an administrator for a new CI value" if membership["state"] == "ci" else advice,
         )
+
+
+def _decisions(name: str, membership: MembershipReport) -> Iterator[Problem]:
+    """Yield what an administrator must decide after edits that were made apart."""
+    if membership.get("policy_conflict") and (policy := membership["policy"]):
+        yield Problem(
+            f"team {name} has conflicting policies, set by {printable(policy['author'], 300)}, and all of them apply",
+            f"save the combined policy with `{suggest('team policy')}`, edit it, and run "
+            f"`{suggest('team policy set FILE')}`",
+        )
+    choice = f"run `{suggest('team approve NAME')}` to admit one, or `{suggest('team remove NAME')}` to keep it out"
+    undecided = membership.get("undecided", [])
+    if waiting := [item for item in undecided if item["state"] == "waiting"]:
+        text = f"these machines joined team {name} during a removal, and wait for approval: {list_machines(waiting)}"
+        yield Problem(text, choice)
+    if removed := [item for item in undecided if item["needs_review"]]:
+        yield Problem(
+            f"a former administrator has removed these machines from team {name}: {list_machines(removed)}", choice
+        )
+
+
+def list_machines(machines: Sequence[NonMember]) -> str:
+    labels = [node_label(item["node_id"], {item["node_id"]: item["name"] or ""}) for item in machines[:MAX_LABELS]]
+    more = len(machines) - len(labels)
+    return printable(", ".join(labels), 1000) + f" and {more:,} more" * (more > 0)
 
 
 def membership_problems(name: str, membership: MembershipReport) -> Iterator[Problem]:

@@ -19,6 +19,16 @@ class TeamMember(TypedDict):
     invite: str | None  # the ID of the invite with which it joined
 
 
+class NonMember(TypedDict):
+    """A machine that the team knows, and that has no access."""
+
+    node_id: str
+    name: str | None
+    state: str  # "waiting" (for an administrator's approval), "left" or "removed"
+    needs_review: bool  # whether only a former administrator has removed it, and its dismissal had not heard of that
+    admitted_by: str | None  # for a waiting machine, the label of the one that let it in
+
+
 class OpenInvite(TypedDict):
     """An invite that can still be used. A CI value has a `label`, and never `expires`."""
 
@@ -48,6 +58,10 @@ class MembershipReport(TypedDict):
     unaccepted: str  # the private patterns in the policy that the user has not accepted
     policy: PolicyReport | None
     policy_problem: str | None  # why this release cannot apply the latest policy
+    policy_conflict: NotRequired[bool]  # whether several policies apply, because they were set concurrently
+    is_administrator: NotRequired[bool]
+    waiting_id: NotRequired[str | None]  # this machine's ID, if it is "refused" until an administrator approves it
+    undecided: NotRequired[list[NonMember]]  # for an administrator, the machines that wait or need a review
 
 
 class TeamReport(TypedDict):
@@ -56,6 +70,7 @@ class TeamReport(TypedDict):
     name: str
     id: str | None
     members: list[TeamMember]
+    non_members: NotRequired[list[NonMember]]  # those that need a decision, and then the latest removals
     invites: list[OpenInvite]
     membership: MembershipReport | None
     policy_text: NotRequired[str]  # only if it was requested

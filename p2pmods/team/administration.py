@@ -20,7 +20,7 @@ from p2pmods.suggested_commands import suggest
 from p2pmods.team.rotation import offline_members
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.config.tickets import Ticket
@@ -104,7 +104,7 @@ class Administration:
         ]
 
     async def remove(self, names: Sequence[str], *, is_online_only: bool) -> RotationReport:
-        """Remove members and CI values, void the other invites, and change the secret.
+        """Remove machines and CI values, void the other invites, and change the secret.
 
         If `is_online_only` is set, all offline members except administrators are removed too.
         """
@@ -112,7 +112,10 @@ class Administration:
 
         def change(document: Document) -> Document:
             tickets = _ci_values(document)
-            removed.extend(dict.fromkeys(find_member(name, _names(document) | tickets) for name in names))
+            current = _names(document) | tickets
+            settled = document.rolls.removals.keys() - document.rolls.unreviewed() - document.waiting.keys()
+            others = _labeled(document, document.non_members - settled)
+            removed.extend(dict.fromkeys(find_member(name, current, others) for name in names))
             for node in removed:
                 self._check_removable(document, node)
             if is_online_only:
@@ -136,10 +139,30 @@ class Administration:
             advice = f"first run `{suggest(f'team admin remove {node[:8]}')}`, which needs the recovery code"
             raise UserError(f"cannot remove {_label(document, node)}: it is an administrator", hint=advice)
 
-    async def set_policy(self, text: str) -> dict[str, str | None]:
-        """Replace the policy with a valid one. Return why it did not reach each online member, or None if it did."""
-        name = self._mesh.context.names.own_name
-        return await self._edit("set the policy", lambda document: self._sync.editor(document).set_policy(text, name))
+    async def approve(self, names: Sequence[str]) -> dict[str, str | None]:
+        """Make members of machines that wait for approval or were removed. Return what `set_policy` does."""
+        secret = new_secret()
+
+        def change(document: Document) -> Document:
+            removed = _labeled(document, document.non_members.intersection(document.rolls.removals))
+            nodes = [find_member(name, _labeled(document, document.waiting), removed) for name in names]
+            return self._sync.editor(document).approve(nodes, self._document.secret or secret)
+
+        return await self._edit("approve members", change, secret)
+
+    async def set_policy(self, text: str, replaced: str | None = None) -> dict[str, str | None]:
+        """Replace the policy with a valid one. Return why it did not reach each online member, or None if it did.
+
+        `replaced` is the text that the user has seen, if any.
+        """
+
+        def change(document: Document) -> Document:
+            if replaced is not None and (saved := self._document.saved) is not None and saved.text != replaced:
+                cause = f"the policy of team {self.name} has just changed"
+                raise UserError(f"policy not set: {cause}", hint="run the command again to see the new difference")
+            return self._sync.editor(document).set_policy(text, self._mesh.context.names.own_name)
+
+        return await self._edit("set the policy", change)
 
     async def set_admin(self, name: str, code: str, *, is_admin: bool) -> str:
         """Appoint or dismiss an administrator with the recovery code. Return its ID."""
@@ -147,10 +170,12 @@ class Administration:
 
         def change(document: Document) -> Document:
             root = self._as_root(document, code)
-            found.append(node := find_member(name, _names(document)))
+            found.append(node := find_member(name, _names(document), _labeled(document, document.non_members)))
+            if is_admin and document.is_appointed(node) and node not in document.admins:  # It has resigned.
+                root = replace(root, document=root.dismiss(node, secret))
             if is_admin:
                 return root.appoint(node)
-            if node not in document.admins:
+            if not document.is_appointed(node):
                 raise UserError(f"{_label(document, node)} is not an administrator")
             if not document.admins & document.members - {node}:
                 advice = f"first appoint another one with `{suggest('team admin add NAME')}`"
@@ -176,7 +201,8 @@ class Administration:
 
         def checked(document: Document) -> Document:
             name = self.name
-            if self.node_id not in document.members:
+            # The recovery code works on a machine that a stolen administrator has removed.
+            if self.node_id not in document.members and (action is not None or not document.entries):
                 raise UserError(f"this machine is not a member of team {name}", hint=f"run `{suggest('status')}`")
             if action is not None and self.node_id not in document.admins:
                 admins = [_label(document, node) for node in document.admins & document.members]
@@ -196,7 +222,11 @@ def not_admin_error(team: str, action: str, admins: Sequence[str]) -> UserError:
 
 
 def _names(document: Document) -> dict[str, str]:
-    return {node: document.name(node) for node in document.members | document.admins}
+    return _labeled(document, document.members | document.admins)
+
+
+def _labeled(document: Document, nodes: Iterable[str]) -> dict[str, str]:
+    return {node: document.name(node) for node in nodes}
 
 
 def _label(document: Document, node: str) -> str:

@@ -6,6 +6,9 @@ leaves both nodes with the same document, and the receiver decides whom it is ta
 Nodes with the same secret use the mesh. When a link fails as if the secrets differed, the node connects to the
 *entrance* at that address instead: a pool of links on the team's port that needs no secret, and serves nothing but
 this exchange. That covers a new member, a CI job, and a member that was offline during a removal.
+
+The secret alone does not entitle a node to a link. A node that is not a member gets a link on trial, which carries
+only this exchange, until it has shown that it is a new member or has claimed a CI ticket.
 """
 
 from __future__ import annotations
@@ -25,10 +28,18 @@ from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import new_secret
 from p2pmods.config.values import parse_address
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, UserError, problem_of
+from p2pmods.mesh.links.pool import Trial
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.identity.swarm import entrance
 from p2pmods.protocol.team.edits import Editor, claim_for
-from p2pmods.protocol.team.entries import ID_SIZE, MAX_DOCUMENT, decode_entries, encode_entries, hash_secret
+from p2pmods.protocol.team.entries import (
+    ID_SIZE,
+    MAX_DOCUMENT,
+    decode_entries,
+    encode_entries,
+    hash_secret,
+    split_ids,
+)
 from p2pmods.protocol.team.messages import NOT_READY, REJECTED, EntriesFollow, GetEntries
 from p2pmods.protocol.team.redemption import Refusal, check_claim, open_ticket
 from p2pmods.team.rotation import ROSTER_REFRESH_INTERVAL, ROTATION_POLL_INTERVAL
@@ -54,6 +65,7 @@ if TYPE_CHECKING:
     from p2pmods.team.team_document import TeamDocument
 
 MAX_PEERS: Final = 1024  # nodes whose last exchange is remembered
+MAX_JOBS: Final = 4096  # CI jobs whose claims are remembered
 # Seconds after its start for which a node that needs the document waits for it: if no address responds, and at most.
 MIN_CONTACT_WAIT: Final = 2.0
 MAX_CONTACT_WAIT: Final = 8.0
@@ -90,6 +102,7 @@ class DocumentSync:
         self._scope = trio.CancelScope()
         self._changed = trio.Event()
         self._told: BoundedDict[str, object] = BoundedDict(MAX_PEERS)  # the `_version` that each node has, or will
+        self._jobs: BoundedDict[str, bytes] = BoundedDict(MAX_JOBS)  # the ID of the CI ticket that each has claimed
         self._untold: set[str] = set()  # nodes with which the last exchange failed
         self._busy: set[str | Address] = set()
         self._strangers = trio.CapacityLimiter(1)  # Anyone who has seen an invite can make this node verify entries.
@@ -106,7 +119,12 @@ class DocumentSync:
             self._untold.discard(node)
             self._changed.set()
 
-        mesh.links.is_welcome = lambda node: document.current.may_link(node, mesh.swarm.secret)
+        mesh.links.is_welcome = lambda node: document.current.may_link(node, mesh.swarm.secret, self._jobs.get(node))
+        mesh.links.trial = Trial(
+            lambda node: document.current.may_claim(node, mesh.swarm.secret),
+            GetEntries,
+            partial(self._exchange, mesh.links, wants_claim=True),
+        )
         mesh.policy.is_member = lambda node: node in document.current.members
         mesh.policy.may_sign = lambda node: document.current.may_sign(node)
         mesh.links.on(GetEntries, partial(self._handle, mesh.links))
@@ -183,10 +201,12 @@ class DocumentSync:
         if len(self.document.current.members) > 1:
             await self.wait_for_contact()
             await self.exchange_with_all()
+        await self._settle()
 
     async def announce_leaving(self) -> None:
         await self.refresh()
         self._is_leaving = True
+        await self.document.merge(lambda document: self.editor(document).resign())
         await self._describe_self()
         await self.exchange_with_all()
 
@@ -195,7 +215,7 @@ class DocumentSync:
     async def _run(self) -> None:
         while True:
             self._changed = trio.Event()
-            await self._resolve_fork()
+            await self._settle()
             await self._describe_self()
             await self._follow()
             for node, links in self._peers().items():
@@ -230,22 +250,29 @@ class DocumentSync:
             peers |= dict.fromkeys(other.links.linked(), other.links)
         return peers
 
-    async def _resolve_fork(self) -> None:
-        """As an administrator, choose a new secret after simultaneous removals."""
+    async def _settle(self) -> None:
+        """As an administrator, write down the result of a merge for older nodes, and choose a secret for it."""
+        if (mesh := self._mesh) is None:
+            return
         secret = new_secret()
 
         def change(document: Document) -> Document:
-            return document if document.secret else self.editor(document).name_secret(secret)
+            if mesh.node_id not in document.admins & document.members:
+                return document
+            document, saved = self.editor(document).settle(secret), self.document.saved
+            if document.policies.needs_merge and saved is not None and not self.document.policy_problem:
+                return self.editor(document).set_policy(saved.text, mesh.context.names.own_name, is_merge=True)
+            return document
 
-        if self._mesh is not None and self._mesh.node_id in self.document.current.admins:
-            await self.document.merge(change, [secret])
+        await self.document.merge(change, [secret])
 
     async def _describe_self(self) -> None:
         if (mesh := self._mesh) is None or mesh.node_id not in self.document.current.admitted:
             return
 
         def change(document: Document) -> Document:
-            policy = b"" if document.policy is None or self.document.policy_problem else document.policy.id
+            latest = document.policies.latest
+            policy = b"" if latest is None or self.document.policy_problem else latest.signed.id
             name = mesh.context.names.own_name
             return self.editor(document).describe_self(name, installed_version(), policy, has_left=self._is_leaving)
 
@@ -285,12 +312,19 @@ class DocumentSync:
 
     # The exchange
 
-    async def _exchange(self, links: Links, node: str, *, is_reply: bool = False) -> str | None:
-        """Request the entries and the secret that this node lacks. Return why that failed, or None."""
+    async def _exchange(
+        self, links: Links, node: str, *, is_reply: bool = False, wants_claim: bool = False
+    ) -> str | None:
+        """Request the entries and the secret that this node lacks. Return why that failed, or None.
+
+        With `wants_claim`, the request lists an entry that does not exist. That makes even an older node send a
+        request of its own, which has its claim, before it responds.
+        """
         if (team := self._team) is None:
             return "this node has left the team"
         claim = None if team.ticket is None else claim_for(team.ticket, links.node_id)
         known, version = b"".join(self.document.current.entries), self._version
+        known += bytes(ID_SIZE) * wants_claim
         request = GetEntries(known, hash_secret(self.document.secret or b""), claim, int(time.time()), is_reply)
         try:
             head, entries = await self._request(links, node, request)
@@ -302,6 +336,7 @@ class DocumentSync:
         await self.document.merge(partial(_with_entries, entries, team, node, claim), [head.secret, team.secret])
         if not self.document.current.entries:
             return "it is not a member, or has an outdated document"
+        await self._describe_self()  # A machine that has left and returned is a member once its profile says so.
         await self._follow()
         if not is_reply:  # After a reply, the peer has not requested this node's entries yet.
             self._told[node] = version
@@ -334,11 +369,12 @@ class DocumentSync:
 
     async def _handle(self, links: Links, call: PeerRequest) -> None:
         request: GetEntries = call.message
-        known = {request.known[i : i + ID_SIZE] for i in range(0, len(request.known), ID_SIZE)}
+        known = split_ids(request.known)
         try:
             lacks_secret = self.document.secret is None and request.secret == self.document.current.secret
             if not request.is_reply and (lacks_secret or not known <= self.document.current.entries.keys()):
                 await self._request_in_reply(links, call.peer)
+            await self._note_job(call.peer, request.claim)
             await self._authorize(links.node_id, call.peer, request)
         except Refusal as refusal:
             await call.refuse(refusal.code, str(refusal))
@@ -362,6 +398,14 @@ class DocumentSync:
                 await self._exchange(links, node, is_reply=True)
                 return
         raise Refusal("this member is busy", NOT_READY)
+
+    async def _note_job(self, node: str, claim: Claim | None) -> None:
+        """Remember the CI ticket that `node` has claimed, and list that ticket if this node had not heard of it."""
+        if node not in self.document.current.members:
+            with suppress(Refusal):
+                if (ticket := open_ticket(self.document.current, node, claim)).body.label:
+                    self._jobs[node] = ticket.body.id
+                    await self.document.merge(lambda document: document.merged([ticket]))
 
     async def _authorize(self, own_id: str, node: str, request: GetEntries) -> None:
         """Check that `node` may have the document and the secret, and admit it if it is new. Raises Refusal."""
@@ -388,7 +432,7 @@ def _with_entries(
     A node accepts its first entries only from a member, and only if they are recent enough to confirm its own secret
     or ticket. A machine that was removed before the ticket was issued has no such entries.
     """
-    merged = document.merged(entries)
+    merged = document.received(sender, entries)
     if document.entries:
         return merged
     if sender in merged.members:

@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from p2pmods.config.machine_labels import node_label
 from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import printable
 from p2pmods.version import installed_version
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.reports.team import MembershipReport, OpenInvite, PolicyReport, TeamMember, TeamReport
+    from p2pmods.reports.team import MembershipReport, NonMember, OpenInvite, PolicyReport, TeamMember, TeamReport
     from p2pmods.team.document_sync import DocumentSync
     from p2pmods.team.roster import Roster
     from p2pmods.team.team_document import TeamDocument
@@ -48,6 +49,7 @@ class TeamView:
             "name": self.team.name,
             "id": None if document is None else document.team_id,
             "members": sorted(members, key=lambda item: (item["role"], item["name"] or "~", item["node_id"])),
+            "non_members": self._non_members(),
             "invites": self._invites(),
             "membership": self.membership(),
         }
@@ -75,10 +77,34 @@ class TeamView:
             member["role"] = "administrator" if node in document.admins else "member"
             member["has_left"] = node not in document.members
             member["invite"] = document.seats[node].ticket.hex() or None
-            member["has_policy"] = document.policy is None or bool(profile and profile.policy == document.policy.id)
+            latest = document.policies.latest
+            member["has_policy"] = latest is None or bool(profile and profile.policy == latest.signed.id)
             if profile is not None:
                 member["name"], member["version"] = profile.name or None, printable(profile.version)
         return member
+
+    def _non_members(self) -> list[NonMember]:
+        if self.document is None:
+            return []
+        document = self.document.current
+        removals, unreviewed = document.rolls.removals, document.rolls.unreviewed()
+
+        def describe(node: str) -> NonMember:
+            witness = None if (admission := document.waiting.get(node)) is None else admission.signer
+            state = "waiting" if node in document.waiting else "removed" if node in removals else "left"
+            return {
+                "node_id": node,
+                "name": document.name(node) or None,
+                "state": state,
+                "needs_review": state == "removed" and node in unreviewed,
+                "admitted_by": witness and node_label(witness, {witness: document.name(witness)}),
+            }
+
+        def order(item: NonMember) -> tuple[bool, bool, int, str]:
+            removed_at = removals[item["node_id"]][-1].time if item["state"] == "removed" else 0
+            return not _is_undecided(item), item["state"] == "left", -removed_at, item["name"] or "~"
+
+        return sorted(map(describe, sorted(document.non_members)), key=order)
 
     def _invites(self) -> list[OpenInvite]:
         tickets = [] if self.document is None else [signed.body for signed in self.document.current.invitations]
@@ -92,17 +118,22 @@ class TeamView:
         """Return this machine's place in the team, or None if the team has no administrator."""
         if self.document is None:
             return None
-        from p2pmods.protocol.team.messages import REJECTED  # Imported late, because most nodes do not need it.
+        from p2pmods.protocol.team.messages import REJECTED  # Imported late, because most nodes do not need them.
+        from p2pmods.protocol.team.redemption import NEEDS_APPROVAL
 
         document, saved, ticket = self.document.current, self.document.saved, self.team.ticket
         refusals = [] if self.sync is None else self.sync.refusals.values()
-        refusal = max(refusals, key=lambda error: error.code == REJECTED, default=None)
+        refusal = max(
+            refusals, key=lambda error: (error.code == REJECTED, error.text == NEEDS_APPROVAL), default=None
+        )
         is_ci = self.team.is_ci_job and self.node_id not in document.members  # A member may get a CI value later.
         state = "pending" if not document.entries else "ci" if is_ci else "member"
         reason = None if refusal is None else printable(refusal.text, 300)
         if refusal is not None and refusal.code == REJECTED:
             state = "refused"
-        elif state == "member" and self.node_id not in document.members:
+        elif self.node_id in document.waiting:
+            state, reason = "refused", NEEDS_APPROVAL
+        elif state == "member" and self.node_id not in document.admitted:
             state, reason = "refused", "this machine is not a member"
         policy: PolicyReport | None = None
         if saved is not None and saved.author:
@@ -124,4 +155,12 @@ class TeamView:
             "unaccepted": str(subtract_patterns(private, self.team.all_patterns)),
             "policy": policy,
             "policy_problem": self.document.policy_problem,
+            "policy_conflict": document.policies.has_conflict,
+            "is_administrator": self.node_id in document.admins,
+            "waiting_id": self.node_id if reason == NEEDS_APPROVAL else None,
+            "undecided": list(filter(_is_undecided, self._non_members())) if self.node_id in document.admins else [],
         }
+
+
+def _is_undecided(item: NonMember) -> bool:
+    return item["state"] == "waiting" or item["needs_review"]

@@ -136,9 +136,10 @@ class TeamDocument:
             return
         for change, node in _member_changes(old, new):
             self.audit.team_changed(self.name, change, node, new.name(node) or old.name(node))
-        if new.policy is not None and (old.policy is None or old.policy.body != new.policy.body):
-            policy = new.policy.body
-            self.audit.team_changed(self.name, "policy", policy.author, policy.name, id=new.policy.id.hex())
+        known = {edit.name for edit in old.policies.applied}
+        for edit in (edit for edit in new.policies.applied if edit.name not in known):
+            policy = edit.signed.body
+            self.audit.team_changed(self.name, "policy", policy.author, policy.name, id=edit.signed.id.hex())
             log.info("the team's policy has changed", team=self.name, by=policy.author)
 
 
@@ -146,10 +147,10 @@ def _parse_policies(document: Document) -> tuple[tuple[SavedPolicy, ...], str]:
     """Return the effective policies that this release can parse, and why it cannot parse another one."""
     policies = []
     problem = ""
-    for signed in filter(None, [document.policy]):
-        body = signed.body
+    for edit in {edit.text: edit for edit in document.policies.applied}.values():
+        body = edit.signed.body
         try:
-            policies.append(SavedPolicy(body.text, node_label(body.author, {body.author: body.name})))
+            policies.append(SavedPolicy(edit.text, node_label(body.author, {body.author: body.name})))
         except ValueError as error:
             problem = Problem.parse(str(error)).text
     return tuple(policies), problem
@@ -158,6 +159,6 @@ def _parse_policies(document: Document) -> tuple[tuple[SavedPolicy, ...], str]:
 def _member_changes(old: Document, new: Document) -> Iterator[tuple[str, str]]:
     yield from (("joined", node) for node in sorted(new.members - old.members))
     for node in sorted(old.members - new.members):
-        yield "left" if new.standing(node) == Standing.LEFT else "removed", node
+        yield "left" if new.standing(node) == Standing.LEFT else "waiting" if node in new.waiting else "removed", node
     yield from (("appointed", node) for node in sorted(new.admins - old.admins))
     yield from (("dismissed", node) for node in sorted(old.admins - new.admins))

@@ -20,6 +20,7 @@ from p2pmods.protocol.membership.messages import NewSecret
 from p2pmods.protocol.team.edits import root_key
 from p2pmods.protocol.team.entries import MAX_DOCUMENT
 from p2pmods.protocol.team.messages import EntriesFollow, GetEntries
+from p2pmods.protocol.team.rolls import Removal
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import read_audit
 from p2pmods.team import document_sync
@@ -177,7 +178,10 @@ async def test_removed_machine_reaches_an_offline_member_first_and_still_ends_up
         await team_mesh(eve).links.request(cy.node_id, message, deadline=trio.current_time() + 10)
     assert "only an administrator" in await refused(eve, "rotate/office", {"without": "ann"})
     forger = sync(eve).editor(sync(eve).document.current)
-    forged = [forger._sign(body) for body in (forger._roll([ann.node_id], ()), forger._next_term(eve.node_id))]
+    forged = [
+        forger._sign(body)
+        for body in (forger._roll(removals=[Removal(b"", ann.node_id)]), forger._next_term(eve.node_id))
+    ]
     sync(eve).document.current.entries.update({signed.id: signed for signed in forged})
     await sync(eve).exchange_with_all()
     assert sync(cy).document.current.admins == {ann.node_id} <= sync(cy).document.current.members
@@ -185,7 +189,7 @@ async def test_removed_machine_reaches_an_offline_member_first_and_still_ends_up
     bob = await start(cluster, "bob")
     await wait_until(lambda: team_mesh(cy).swarm == team_mesh(bob).swarm)
     await wait_whole(await start(cluster, "ann"), bob, cy)
-    assert cy.node.swarms._rules.teams.removed == {eve.node_id, mallory.node_id}
+    assert sync(cy).document.saved.removed == {eve.node_id, mallory.node_id}
     for outsider in (eve, mallory):
         await wait_until(lambda: not any(outsider.node_id in mesh.links.linked() for mesh in cy.node.swarms.meshes()))  # noqa: B023
         assert saved_team(outsider).secret == old

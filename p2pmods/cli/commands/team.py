@@ -1,14 +1,12 @@
-"""`p2pmods team …`: invite, list and remove a team's members, and appoint its administrators.
+"""`p2pmods team invite` and `team list`, and the parts that the other `team` commands share.
 
-`team create` is a form of `init`, and `team leave` and `team policy` have files of their own. A command that changes
-the team starts a node for its duration if none is running, because it must reach the other members.
+`team create` is a form of `init`. A command that changes the team starts a node for its duration if none is running,
+because it must reach the other members.
 """
 
 from __future__ import annotations
 
-import getpass
 import re
-import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -25,11 +23,10 @@ from p2pmods.cli.terminal.output import (
     echo_json,
     plural,
     print_messages,
-    require_yes,
     table,
 )
 from p2pmods.config.joined_swarms import no_administrator_error
-from p2pmods.config.machine_labels import find_member, node_label, short_id
+from p2pmods.config.machine_labels import node_label, short_id
 from p2pmods.config.tickets import DEFAULT_LIFETIME, LABEL, MAX_LIFETIME
 from p2pmods.config.values import TEAM_PORT, parse_teammates
 from p2pmods.control.team_health import membership_problems
@@ -41,12 +38,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.reports.rotation import RotationReport
-    from p2pmods.reports.team import IssuedInvite, TeamMember, TeamReport
+    from p2pmods.reports.team import IssuedInvite, NonMember, TeamMember, TeamReport
 
 _DURATION: Final = re.compile(r"([0-9]{1,9})([smhd])")
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-MAX_CODE_LENGTH: Final = 200  # characters read for a recovery code
+MAX_SETTLED_ROWS: Final = 10  # machines in `team list` that have left or were removed
 
 
 @contextmanager
@@ -69,7 +65,7 @@ def require_admin(report: TeamReport, action: str) -> None:
         raise not_admin_error(report["name"], action, list(map(label, admins)))
 
 
-def label(member: TeamMember) -> str:
+def label(member: TeamMember | NonMember) -> str:
     return node_label(member["node_id"], {member["node_id"]: printable(member["name"] or "")})
 
 
@@ -141,11 +137,32 @@ def show(name: str | None, data: Path | None, *, as_json: bool) -> None:
     ]
     if invites:
         lines += ["", *table([("OPEN INVITE", "TYPE", "ISSUED", "EXPIRES"), *invites])]
+    if others := report.get("non_members"):
+        lines += ["", *_non_member_lines(others)]
     for line in lines:
         echo(line)
     if (membership := report["membership"]) is not None:
         problems = membership_problems(team.name, membership)
         print_messages(problem._replace(text=f"warning: {problem.text}") for problem in problems)
+
+
+def _non_member_lines(others: Sequence[NonMember]) -> Iterator[str]:
+    """List every machine that needs a decision, and the first few of the others."""
+    undecided = [item for item in others if item["state"] == "waiting" or item["needs_review"]]
+    shown = others[: len(undecided) + MAX_SETTLED_ROWS]
+    rows = [(printable(item["name"] or "-"), short_id(item["node_id"]), describe_non_member(item)) for item in shown]
+    yield from table([("NOT A MEMBER", "ID", "STATE"), *rows])
+    if more := len(others) - len(shown):
+        yield f"… and {more:,} more, which --json lists"
+
+
+def describe_non_member(item: NonMember) -> str:
+    if item["state"] == "waiting":
+        witness = f", admitted by {printable(item['admitted_by'])}" if item["admitted_by"] else ""
+        return f"waiting for approval{witness}"
+    if item["state"] == "left":
+        return "has left"
+    return "removed by a former administrator" if item["needs_review"] else "removed"
 
 
 def _member_row(member: TeamMember) -> tuple[str, ...]:
@@ -166,39 +183,14 @@ def _member_row(member: TeamMember) -> tuple[str, ...]:
     )
 
 
-def remove(member: str, name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Remove a member or a CI value, after showing what that does."""
-    with administered_team(name, data) as (node, report):
-        require_admin(report, "remove members")
-        members = {item["node_id"]: item for item in report["members"]}
-        ci_values = {item["id"]: item["label"] for item in report["invites"] if item["label"]}
-        found = find_member(member, {key: item["name"] or "" for key, item in members.items()} | ci_values)
-        subject = f"the CI value {ci_values[found]}" if found in ci_values else label(members[found])
-        if found in ci_values or members[found]["role"] != "administrator":  # The node says why it refuses those.
-            echo(f"This removes {subject} from team {report['name']}, and changes the team's secret.")
-            print_messages(_consequences(report, members.get(found), ci_values.get(found)))
-            require_yes(skip=skip_confirmation)
-        response: RotationReport = node.post(f"rotate/{report['name']}", {"without": found})
-    echo(f"Removed {subject}.")
-    print_delivery("The new secret", response["told"], report, exclude=found)
-
-
-def _consequences(report: TeamReport, member: TeamMember | None, ci_label: str | None) -> Iterator[str]:
-    if count := sum(item["label"] is None for item in report["invites"]):
-        yield f"It also voids {plural(count, 'open invite')}."
-    ticket = member and member["invite"]
-    if others := [
-        label(item) for item in report["members"] if ticket and item["invite"] == ticket and item != member
-    ]:
-        yield (
-            f"These machines joined with the same invite, and stay in the team: {', '.join(others)}\n"
-            "hint: remove any that you do not recognize"
-        )
-    if kept := [item["label"] for item in report["invites"] if item["label"] not in (None, ci_label)]:
-        yield (
-            f"warning: anyone who knows a CI value keeps access: {', '.join(map(str, kept))}\n"
-            f"hint: to replace one, run `{suggest('team remove LABEL')}` and `{suggest('team invite --ci LABEL')}`"
-        )
+def print_last_contact(report: TeamReport) -> None:
+    """Warn that an edit may lack the team's latest changes, if no teammate is online."""
+    others = [member for member in report["members"] if not (member["is_self"] or member["has_left"])]
+    if any(member["is_online"] for member in others) or not (others or report["invites"]):
+        return
+    seen = max((member["last_seen"] or 0 for member in others), default=0)
+    heard = f"last heard from the team {ago(seen)}" if seen else "has not heard from any teammate"
+    echo(f"warning: no teammate is online, and this machine {heard}")
 
 
 def print_delivery(what: str, told: Mapping[str, str | None], report: TeamReport, exclude: str = "") -> None:
@@ -216,24 +208,3 @@ def print_delivery(what: str, told: Mapping[str, str | None], report: TeamReport
         echo(f"{plural(len(late), 'teammate')} will get it after reconnecting: {', '.join(map(label, late))}")
         if not count:
             echo("hint: keep p2pmods running on this machine until a teammate is online")
-
-
-def set_admin(member: str, name: str | None, data: Path | None, *, is_admin: bool) -> None:
-    """Appoint or dismiss an administrator. The recovery code comes from the terminal or standard input."""
-    with administered_team(name, data) as (node, report):
-        found = find_member(member, {item["node_id"]: item["name"] or "" for item in report["members"]})
-        prompt = f"Recovery code of team {report['name']}: "
-        try:
-            code = getpass.getpass(prompt) if sys.stdin.isatty() else sys.stdin.readline(MAX_CODE_LENGTH)
-        except EOFError:
-            code = ""
-        if not code.strip():
-            raise UsageError("no recovery code was given", hint="type it at the prompt, or pipe it to this command")
-        body = {"action": "appoint" if is_admin else "dismiss", "member": found, "code": code}
-        node.post(f"teams/{report['name']}", body)
-    subject = labels(report)[found]
-    if is_admin:
-        echo(f"{subject} is now an administrator of team {report['name']}.")
-    else:
-        echo(f"{subject} is no longer an administrator. The team has a new secret, and its open invites are void.")
-        echo(f"hint: if that machine is lost, also run `{suggest(f'team remove {short_id(found)}')}`")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
-from p2pmods.cli.commands.team import administered_team, labels, print_delivery, require_admin
+from p2pmods.cli.commands.team import administered_team, labels, print_delivery, print_last_contact, require_admin
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.policy_file import print_difference, print_policy, read_policy_file, restore_lines
 from p2pmods.cli.team_plan import choose_team, team_to_accept
@@ -57,7 +57,8 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
         route, old = f"teams/{report['name']}", report.get("policy_text", "")
         text = restore_lines(text, old)
         policy = _parse(text, file)
-        if text == old and not (report["membership"] and report["membership"]["policy_problem"]):
+        membership = report["membership"]
+        if text == old and not (membership and (membership["policy_problem"] or membership.get("policy_conflict"))):
             echo("The team already has this policy.")
             return
         added = subtract_patterns(policy.private, parse_policy(old).private)
@@ -67,8 +68,9 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
         for warning in rule_warnings(replace(config, deny=policy.deny, allow=policy.allow)):
             warn(str(warning))
         _print_denied(node.post(route, {"action": "preview_policy", "text": text})["denied"], report)
+        print_last_contact(report)
         require_yes(skip=skip_confirmation)
-        told = node.post(route, {"action": "set_policy", "text": text})["told"]
+        told = node.post(route, {"action": "set_policy", "text": text, "replaced": old})["told"]
     echo(f"Set the policy of team {report['name']}.")
     print_delivery("The policy", told, report)
     if added:

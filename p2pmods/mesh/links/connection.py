@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import ssl
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -18,7 +19,7 @@ from p2pmods.protocol.wire.mux import Mux
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
-    from p2pmods.mesh.links.incoming_request import Handler
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from p2pmods.mesh.links.limits import LinkLimits
     from p2pmods.protocol.wire.outgoing import ReceiveBudget
 
@@ -49,8 +50,14 @@ class LinkOwner(Protocol):
     def admit(self, link: Link) -> None:
         """Accept or reject a link whose peer has just been authenticated as `link.peer`.
 
-        Raise PeerError to reject.
+        Raise PeerError to reject. Set `link.is_on_trial` to decide later, in `decide_trial`.
         """
+
+    async def decide_trial(self, link: Link) -> None:
+        """Accept a link that is on trial, or raise PeerError."""
+
+    def is_for_trial(self, message_class: type) -> bool:
+        """Return whether a link that is on trial may carry this request."""
 
     def opened(self, link: Link) -> None:
         """Handle a link that has become ready for requests."""
@@ -62,7 +69,7 @@ class Link:
     """A multiplexed TLS connection to one peer.
 
     `host` is the peer's IP address. `peer` is its node ID, which is authenticated once the owner's `admit` has been
-    called.
+    called. A link that `is_on_trial` is not usable yet, and the peer's requests wait until it is.
     """
 
     def __init__(
@@ -78,9 +85,10 @@ class Link:
         self.opened = trio.Event()  # also set if the link ends before it opens
         self.ended = trio.Event()
         self._owner = owner
-        self._dispatcher = Dispatcher(self, owner.handler_for, owner.limits.max_handlers)
+        self._dispatcher = Dispatcher(self, self._handler_for, owner.limits.max_handlers)
         self._expect = expect
         self.is_secure = False  # whether the peer has been authenticated and admitted
+        self.is_on_trial = False
         self._is_blocked = False
         self._is_half_closed = False
         self._scope = trio.CancelScope()
@@ -103,7 +111,11 @@ class Link:
 
     @property
     def is_usable(self) -> bool:
-        """Whether the link accepts new requests."""
+        """Whether the link accepts new requests of any kind."""
+        return self.is_live and not self.is_on_trial
+
+    @property
+    def is_live(self) -> bool:
         return self.is_secure and not self.mux.is_going_away and not self.reason
 
     @property
@@ -124,6 +136,8 @@ class Link:
                         return
                     self._nursery.start_soon(self._write)
                     self._nursery.start_soon(self._run_timers)
+                    if self.is_on_trial:
+                        self._nursery.start_soon(self._run_trial)
                     while await self._read():
                         pass
                     self.end("connection closed by peer")
@@ -164,9 +178,30 @@ class Link:
             self.end("timed out")
         elif not self.mux.is_open:
             self.end(OtherSecret("connection closed during the handshake (the peer may be in a different swarm)"))
+        elif not self.is_on_trial:
+            self._set_open()
+
+    async def _run_trial(self) -> None:
+        try:
+            await self._owner.decide_trial(self)
+        except PeerError as error:
+            self.end(error.reason)
         else:
-            self._owner.opened(self)
-            self.opened.set()
+            self._set_open()
+
+    def _set_open(self) -> None:
+        self._owner.opened(self)
+        self.opened.set()
+
+    def _handler_for(self, message_class: type) -> Handler | None:
+        handler = self._owner.handler_for(message_class)
+        if handler is None or not self.is_on_trial or self._owner.is_for_trial(message_class):
+            return handler
+        return partial(self._handle_after_trial, handler)
+
+    async def _handle_after_trial(self, handler: Handler, call: PeerRequest) -> None:
+        await self.opened.wait()  # If the trial fails, the end of the link cancels this task.
+        await handler(call)
 
     def _identify(self) -> None:
         self.peer = peer_node_id(self.socket.tls, self.host)
@@ -189,7 +224,7 @@ class Link:
         """Send a request and return when the response head has arrived. Raise PeerError or RetryOnNewLink."""
         if not self.mux.can_request:
             await self._wait_free(deadline)
-        if not self.is_usable:
+        if not self.is_live:
             raise RetryOnNewLink
         request = self.mux.request(message, now=trio.current_time(), deadline=deadline)
         response = self._dispatcher.expect(request)
@@ -199,7 +234,7 @@ class Link:
 
     async def _wait_free(self, deadline: float) -> None:
         with trio.move_on_at(deadline):
-            while self.is_usable and not self.mux.can_request:
+            while self.is_live and not self.mux.can_request:
                 await self._slots.park()
             return
         raise PeerError(self.peer, "too many requests in progress")

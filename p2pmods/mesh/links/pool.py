@@ -71,6 +71,19 @@ def _is_former(link: Link) -> bool:
     return link.socket.tls.selected_alpn_protocol() == FORMER_SECRET_ALPN
 
 
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """How a node that is not welcome can prove that it should be.
+
+    If it `may_try`, its link carries only requests of `message_class` while `run` runs, and is closed afterward
+    unless the node has become welcome.
+    """
+
+    may_try: Callable[[str], bool]
+    message_class: type
+    run: Callable[[str], Awaitable[object]]
+
+
 class Links:
     """All links of the node with this `key` in `swarm`.
 
@@ -134,6 +147,7 @@ class Links:
         self._is_allowed: Callable[[str], bool] = lambda _node_id: True  # decides which nodes may have links
         # Whether the team's document lets a node have a link. Call `close_unwelcome` when the answer changes.
         self.is_welcome: Callable[[str], bool] = lambda _node_id: True
+        self.trial: Trial | None = None
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
         # Whether failure detection reports a peer as alive. Its link then needs only rare pings.
@@ -178,7 +192,8 @@ class Links:
         """
         data = encode(message)
         for _ in range(_MAX_RETRIES):
-            link = self.table.find(node_id) or await self._connect(node_id, deadline)
+            link = self.table.find(node_id) or self._find_on_trial(node_id, message)
+            link = link or await self._connect(node_id, deadline)
             if link.local_host in not_over:
                 raise PeerError(node_id, "this request is not sent over a VPN")
             try:
@@ -305,7 +320,7 @@ class Links:
     def close_unwelcome(self) -> None:
         """Close the links to the nodes that fail `is_welcome`."""
         for link in self.table:
-            if link.is_secure and not self.is_welcome(link.peer):
+            if link.is_secure and not link.is_on_trial and not self.is_welcome(link.peer):
                 link.end(UNWELCOME_REASON)
 
     def stop_listening(self) -> None:
@@ -384,14 +399,26 @@ class Links:
         if not self._is_allowed(link.peer):
             raise PeerError(link.peer, "the team's secret was rotated")
         if not self.is_welcome(link.peer):
-            raise PeerError(link.peer, OtherSecret(UNWELCOME_REASON))
+            if link.is_on_trial or self.trial is None or not self.trial.may_try(link.peer):
+                raise PeerError(link.peer, OtherSecret(UNWELCOME_REASON))
+            link.is_on_trial = True
+            return
         # During a rotation, a link to the peer's pool for a former secret must not replace the one to its old mesh.
         if link.is_dialer and _is_former(link) and self.is_linked(link.peer):
             raise PeerError(link.peer, "duplicate connection")
         existing = self.table.find(link.peer) if link.is_dialer and self.is_tunnel(link.local_host) else None
         if existing is not None and not self.is_tunnel(existing.local_host):
             raise PeerError(link.peer, _DETOUR_REASON)
+        link.is_on_trial = False
         self.table.admit(link)
+
+    async def decide_trial(self, link: Link) -> None:
+        if self.trial is not None:
+            await self.trial.run(link.peer)
+        self.admit(link)
+
+    def is_for_trial(self, message_class: type) -> bool:
+        return self.trial is not None and message_class is self.trial.message_class
 
     def opened(self, link: Link) -> None:
         self._admission.opened(link)
@@ -413,6 +440,10 @@ class Links:
         if node_id == self.node_id:
             raise PeerError(node_id, "this is the node's own address")
         return await self._dialer.connect(node_id, deadline, self._require_nursery())
+
+    def _find_on_trial(self, node_id: str, message: object) -> Link | None:
+        links = self.table if self.is_for_trial(type(message)) else ()
+        return next((link for link in links if link.peer == node_id and link.is_on_trial and link.is_live), None)
 
     async def _allow_any(self, _endpoint: Endpoint) -> bool:
         await trio.lowlevel.checkpoint()
@@ -451,7 +482,7 @@ class Links:
         except trio.Cancelled:
             link.end("dial canceled")
             raise
-        if link.mux.is_open:
+        if link.mux.is_open and not link.is_on_trial:
             return link
         if link.reason == _DETOUR_REASON and (existing := self.table.find(link.peer)) is not None:
             return existing
@@ -492,12 +523,13 @@ class Links:
             with error_boundary("peer connection", peer=link.peer or link.host):
                 await link.run()
         finally:
-            self._failed += not link.mux.is_open
+            was_open = link.mux.is_open and not link.is_on_trial
+            self._failed += not was_open
             self.table.remove(link)
             if not link.is_dialer:
                 self._admission.remove(link)
             log.debug("peer connection closed", peer=link.peer or link.host, reason=link.reason)
-            if link.mux.is_open and self._nursery is not None and self.table.find(link.peer) is None:
+            if was_open and self._nursery is not None and self.table.find(link.peer) is None:
                 with error_boundary("peer disconnect handler", peer=link.peer):
                     self.on_seen(link.peer, link.host.removeprefix("::ffff:"))
                     self._on_unlinked(link.peer)

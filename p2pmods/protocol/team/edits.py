@@ -6,8 +6,8 @@ import base64
 import hashlib
 import re
 from dataclasses import dataclass, replace
-from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -23,6 +23,7 @@ from p2pmods.protocol.team.entries import (
     Invitation,
     Policy,
     Profile,
+    Resignation,
     Roll,
     Seat,
     SecretHash,
@@ -33,20 +34,27 @@ from p2pmods.protocol.team.entries import (
     sign_claim,
     sign_entry,
 )
+from p2pmods.protocol.team.redemption import MAX_CLOCK_ERROR
+from p2pmods.protocol.team.rolls import Removal
 from p2pmods.protocol.wire.codec import MAX_ELEMENTS, evolve
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
     from p2pmods.protocol.team.document import Document
 
 RECOVERY_SIZE: Final = 20  # random bytes in a recovery code
+MAX_SERIAL_LEAD: Final = 2 * 86400  # seconds by which other machines' entries can put a serial ahead of the clock
 
 T = TypeVar("T")
 
 
 def _derive_key(purpose: bytes, seed: bytes) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"p2pmods " + purpose + seed).digest())
+
+
+def _limited(items: Iterable[T]) -> tuple[T, ...]:
+    return tuple(islice(items, MAX_ELEMENTS))
 
 
 def format_recovery_code(seed: bytes) -> str:
@@ -107,10 +115,12 @@ class Editor:
     def invite(self, seed: bytes, lifetime: int, label: str) -> tuple[Document, Ticket]:
         """Issue a ticket. One with a `label` is for CI jobs, and ignores `lifetime`."""
         key, expires = public_bytes(_derive_key(b"ticket key", seed)), 0 if label else self.now + lifetime
-        signed = self._sign(Invitation(key, self.document.state, self.now, expires, label))
+        latest = max((roll.body.serial for roll in self.document.rolls.heads), default=0)
+        issued = max(self.now, min(latest, self.now + MAX_CLOCK_ERROR))  # It shows that the ticket follows the rolls.
+        signed = self._sign(Invitation(key, self.document.state, issued, expires, label))
         team_id, entry = public_key_from_id(self.document.team_id), signed.entry
         signer, state = public_bytes(self.key), self.document.state
-        ticket = Ticket(team_id, seed, signer, entry.signature, state, entry.term, self.now, expires, label)
+        ticket = Ticket(team_id, seed, signer, entry.signature, state, entry.term, issued, expires, label)
         return self.document.merged([signed]), ticket
 
     def add_addresses(self, addresses: Sequence[str]) -> Document:
@@ -123,42 +133,110 @@ class Editor:
         return Addresses(serial, tuple(listed)[:MAX_TEAM_ADDRESSES])
 
     def remove(self, nodes: Collection[str], tickets: Collection[bytes], secret: bytes) -> Document:
-        """Remove members and CI tickets, void the other tickets, and change the secret."""
-        return replace(self, document=self._add(self._roll(nodes, tickets))).name_secret(secret)
+        """Remove keys and CI tickets, void the other tickets, and change the secret."""
+        nonce = hash_secret(secret)
+        removals = [Removal.at(self._removal_time(node), nonce, node) for node in nodes]
+        return self._add_with_secret(secret, self._roll(removals=removals, tickets=tickets))
 
-    def _roll(self, nodes: Collection[str], tickets: Collection[bytes]) -> Roll:
-        document = self.document
-        previous = max((roll.body.serial for roll in document.rolls if roll.signer == self._node), default=0)
-        removed = [Seat(node, Standing.REMOVED.value, b"") for node in nodes]
-        others = [seat for node, seat in document.seats.items() if node not in nodes]
+    def approve(self, nodes: Collection[str], secret: bytes) -> Document:
+        """Make members of keys that wait or were removed, void the open tickets, and change the secret."""
+        return self._add_with_secret(secret, self._roll(approved=nodes))
+
+    def settle(self, secret: bytes) -> Document:
+        """Write down the members after a merge if older nodes need that, and name a secret if there is none."""
+        if self.document.needs_roll:
+            return self._add_with_secret(secret, self._roll())
+        return self.document if self.document.secret else self.name_secret(secret)
+
+    def set_policy(self, text: str, name: str, *, is_merge: bool = False) -> Document:
+        """Replace all known policies with `text`. If `is_merge` is set, `text` only sums them up for older nodes."""
+        epoch, policies = self.document.epoch, self.document.policies
+        if epoch == 1 and not policies.kept:  # The team's first policy has nothing to name.
+            return self._add(Policy(epoch, 1, self._node, name, self.now, text))
+        text += policies.last_line(epoch, is_merge=is_merge)
+        return self._add(Policy(epoch, policies.next_number(epoch), self._node, name, self.now, text))
+
+    def resign(self) -> Document:
+        """Stop being an administrator. The edits that this machine knows of keep their authority."""
+        if self._node not in self.document.admins:
+            return self.document
+        entries = self.document.entries.values()
+        signed = chain(entries, filter(None, (item.invitation for item in entries)))
+        own = {item.id for item in signed if item.signer == self._node and not isinstance(item.body, Admission)}
+        return self._add(Resignation(b"".join(sorted(own))))
+
+    def _add_with_secret(self, secret: bytes, *bodies: object) -> Document:
+        return replace(self, document=self._add(*bodies)).name_secret(secret)
+
+    def _roll(
+        self,
+        *,
+        removals: Collection[Removal] = (),
+        tickets: Collection[bytes] = (),
+        approved: Collection[str] = (),
+        inherited: Collection[Signed[Roll]] = (),
+    ) -> Roll:
+        """Return a roll that replaces all known ones, and whatever this key's and the `inherited` rolls replace."""
+        document, rolls = self.document, self.document.rolls
+        gone = rolls.removals.keys() - document.members
+        staying = {node: seat for node, seat in document.seats.items() if node not in gone}
+        staying |= {node: Seat(node, Standing.MEMBER.value, self._ticket_of(node)) for node in approved}
+        decided = {*staying, *(removal.node for removal in removals)}
+        for removal in removals:
+            staying.pop(removal.node, None)
+        earlier = list(chain.from_iterable(rolls.removals.values()))
+        lifted = [removal.id for removal in earlier if removal.node in decided]
+        carried = sorted((removal for removal in earlier if removal.node not in decided), reverse=True)
         # At the limit, the oldest removals are forgotten. Their keys stay out, as does any key that is not listed.
-        seats = sorted((*removed, *others), key=attrgetter("standing"))[:MAX_ELEMENTS]
-        covers, revoked = tuple(roll.id for roll in document.rolls), tuple(sorted({*document.revoked, *tickets}))
-        return Roll(max(previous + 1, self.now), previous, covers, tuple(seats), revoked)
+        seats = [*sorted(staying.values(), key=lambda seat: seat.standing), *(i.seat for i in (*removals, *carried))]
+        revoked = dict.fromkeys([*tickets, *rolls.revoked])
 
-    def set_policy(self, text: str, name: str) -> Document:
-        epoch, old = self.document.epoch, self.document.policy
-        number = old.body.number + 1 if old is not None and old.body.epoch == epoch else 1
-        return self._add(Policy(epoch, number, self._node, name, self.now, text))
+        own = [roll for roll in rolls.current if roll.signer == self._node]
+        known = [*(roll.id for roll in (*rolls.current, *rolls.former)), *lifted]
+        covers = dict.fromkeys(chain(known, *(roll.body.covers for roll in (*own, *inherited))))
+        previous = max((roll.body.previous for roll in own), default=0)
+        if len(covers) > MAX_ELEMENTS:  # The serial takes the place of the IDs that no longer fit.
+            covers = dict.fromkeys(known)
+            previous = max((roll.body.serial for roll in own), default=0)
+        return Roll(self._serial(), previous, _limited(covers), _limited(seats), _limited(revoked))
+
+    def _serial(self) -> int:
+        """Return the time, or a later one if that is needed to follow the known rolls and tickets."""
+        rolls, entries = self.document.rolls, self.document.entries.values()
+        tickets = (*self.document.invitations, *filter(None, (signed.invitation for signed in entries)))
+        times = chain((roll.body.serial for roll in rolls.heads), (ticket.body.issued for ticket in tickets))
+        own = max((roll.body.serial for roll in rolls.current if roll.signer == self._node), default=0)
+        return max(self.now, own + 1, min(max(times, default=0) + 1, self.now + MAX_SERIAL_LEAD))
+
+    def _removal_time(self, node: str) -> int:
+        admission = self.document.waiting.get(node)
+        ticket = None if admission is None else admission.invitation
+        return max(self._serial() - 1, 0 if ticket is None else ticket.body.issued)
+
+    def _ticket_of(self, node: str) -> bytes:
+        admission = self.document.waiting.get(node)
+        return b"" if admission is None or admission.invitation is None else admission.invitation.body.id
 
     # The root
 
     def appoint(self, node: str) -> Document:
-        """Make `node` an administrator."""
-        return self.document if node in self.document.admins else self._add(self._next_term(node))
+        """Make `node` an administrator. If it has resigned, it must be dismissed first."""
+        return self.document if self.document.is_appointed(node) else self._add(self._next_term(node))
 
     def dismiss(self, node: str, secret: bytes) -> Document:
         """Make the administrator `node` an ordinary member, and change the secret.
 
-        That voids all its entries. The root signs again the removals, the policy, the addresses and the CI tickets
-        that are in effect here, so only the edits that this machine has not heard of are lost.
+        That ends the authority of all its entries. The root signs again the members, the policies, the addresses and
+        the CI tickets that are known here. Of its other edits, only the restrictions hold.
         """
         document = self.document
-        signed: list[Signed[Any] | None] = [document.policy, *(i for i in document.invitations if i.body.label)]
-        kept = [item.body for item in signed if item is not None and item.signer == node]
+        policies = (edit.signed for edit in document.policies.kept)
+        signed = chain[Signed[object]](policies, (item for item in document.invitations if item.body.label))
+        kept = [item.body for item in signed if item.signer == node and document.has_authority(item)]
         if document.addresses:
             kept.append(self._addresses(()))
-        return replace(self, document=self._add(self._next_term(node), self._roll((), ()), *kept)).name_secret(secret)
+        roll = self._roll(inherited=[roll for roll in document.rolls.current if roll.signer == node])
+        return self._add_with_secret(secret, self._next_term(node), roll, *kept)
 
     def _next_term(self, node: str) -> Appointment:
         return Appointment(node, self.document.terms.get(node, 0) + 1)

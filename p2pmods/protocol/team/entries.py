@@ -85,7 +85,7 @@ class Appointment:
 
 
 class Standing(IntEnum):
-    """A key's place in the team. If two rolls disagree, the higher value applies."""
+    """A key's place in the team."""
 
     MEMBER = 0
     LEFT = 1
@@ -94,7 +94,10 @@ class Standing(IntEnum):
 
 @part
 class Seat:
-    """A key's `Standing`, and the ID of the ticket that admitted it, which is empty for the team's creator."""
+    """A key's `Standing`, and the ID of the ticket that admitted it, which is empty for the team's creator.
+
+    For a removed key, `ticket` is the tag of the removal instead; see `rolls.Removal`.
+    """
 
     node: str = attrs.field(validator=size(NODE_ID_SIZE))
     standing: int = attrs.field(validator=between(Standing.MEMBER, Standing.REMOVED))
@@ -103,10 +106,10 @@ class Seat:
 
 @part
 class Roll:
-    """Signed by an administrator or the root: the result of a removal. A key that it does not list is no member.
+    """Signed by an administrator or the root: the team's members after a removal or another edit.
 
-    It takes the place of the rolls whose IDs it `covers`. `previous` is the highest `serial` among those of the same
-    signer. `revoked` has the IDs of the CI tickets that have been removed.
+    It `covers` the IDs of the rolls that it replaces, and of the removals that it lifts. It also replaces the rolls
+    of the same signer whose `serial` is at most `previous`. `revoked` has the IDs of the removed CI tickets.
     """
 
     serial: int = attrs.field(validator=_NUMBER)
@@ -168,7 +171,7 @@ class Admission:
 class Policy:
     """Signed by an administrator or the root: the `text` of the policy that `author`, called `name`, has set.
 
-    The policy with the highest (`epoch`, `number`) applies. See `Document.epoch`.
+    `policies.py` decides which policies apply. See also `Document.epoch`.
     """
 
     epoch: int = attrs.field(validator=_NUMBER)
@@ -198,9 +201,18 @@ class Addresses:
     addresses: tuple[str, ...] = attrs.field(validator=each(MAX_TEAM_ADDRESSES, _check_address))
 
 
-KINDS: Final[dict[int, type]] = dict(
-    enumerate((Appointment, Roll, SecretHash, Invitation, Admission, Policy, Profile, Addresses), start=1)
-)
+@part
+class Resignation:
+    """Signed by an administrator that leaves. Of the entries of its term, only those in `kept` have authority.
+
+    `kept` is the concatenation of their IDs.
+    """
+
+    kept: bytes = attrs.field(validator=at_most(MAX_ENTRIES * ID_SIZE))
+
+
+_BODIES: Final = (Appointment, Roll, SecretHash, Invitation, Admission, Policy, Profile, Addresses, Resignation)
+KINDS: Final[dict[int, type]] = dict(enumerate(_BODIES, start=1))
 _NUMBERS: Final = {cls: kind for kind, cls in KINDS.items()}
 
 
@@ -225,6 +237,11 @@ def hash_secret(secret: bytes) -> bytes:
 def hash_ids(ids: Iterable[bytes]) -> bytes:
     """Return a hash of a set of entries."""
     return hashlib.sha256(b"".join(sorted(ids))).digest()[:SHORT_SIZE]
+
+
+def split_ids(ids: bytes) -> set[bytes]:
+    """Return the IDs in a concatenation."""
+    return {ids[i : i + ID_SIZE] for i in range(0, len(ids), ID_SIZE)}
 
 
 def make_entry(body: object, signer: str, term: int, signature: bytes) -> Entry:

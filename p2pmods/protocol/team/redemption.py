@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.team.entries import Claim, Invitation, Signed
 
 MAX_CLOCK_ERROR: Final = 300  # seconds by which two clocks may differ without being mentioned
+# The refusal of a key in `Document.waiting`. Older nodes show the text only if its code is REJECTED.
+NEEDS_APPROVAL: Final = "it waits for an administrator's approval, because it joined while a member was being removed"
 
 
 class Refusal(P2pmodsError):
@@ -33,6 +35,8 @@ def check_claim(document: Document, node: str, claim: Claim | None, *, clock: in
     try:
         signed = open_ticket(document, node, claim)
     except Refusal as refusal:
+        if node in document.waiting:
+            raise Refusal(NEEDS_APPROVAL) from None
         if document.standing(node) == Standing.REMOVED and refusal.code == REJECTED:
             raise Refusal("an administrator has removed this machine") from None
         raise
@@ -56,12 +60,15 @@ def open_ticket(document: Document, node: str, claim: Claim | None) -> Signed[In
     for candidate in (signed, *(other for other in document.invitations if other.body == ticket)):
         if document.is_open(candidate):
             return candidate
-    if ticket.label and ticket.id in document.revoked:
+    if ticket.label and ticket.id in document.rolls.revoked:
         raise Refusal(f"an administrator has removed the CI value {ticket.label}")
-    is_new_admin = signer in document.members and signed.entry.term > document.terms.get(signer, 0)
+    is_new_admin = signed.entry.term % 2 == 1 and signed.entry.term > document.terms.get(signer, 0)
     if not (is_new_admin or document.has_authority(signed)):
         raise Refusal("the invite is not from a current administrator")
-    if is_new_admin or all(roll.body.serial < ticket.issued for roll in document.heads):
+    is_later = ticket.state != document.state and all(
+        roll.body.serial < ticket.issued for roll in document.rolls.heads
+    )
+    if is_new_admin or is_later:
         raise Refusal("this member has not heard of the latest change to the team", NOT_READY)
     raise Refusal("the invite is void, because the team's secret was changed after it was issued")
 

@@ -72,6 +72,12 @@ async def test_administrator_runs_a_team_from_creation_to_removal(machine, monke
     assert "removed this machine" in await fails(eve, "join", invite, "--yes")
     rotated = await succeeds(ann, "swarm", "rotate", "office")
     assert parse_invite(rotated.splitlines()[-1]).ticket is not None
+    assert re.search(r"eve +\w{8} +removed", await succeeds(bob, "team", "list"))
+    assert "ask ann" in await fails(bob, "team", "approve", "eve")
+    assert "already a member" in await fails(ann, "team", "approve", "bob")
+    assert "Approved eve (" in await succeeds(ann, "team", "approve", "eve", "--yes")
+    assert "eve" in await roles(bob)
+    await succeeds(ann, "team", "remove", "eve", "--yes")
 
     for text, expected in (("", "no recovery code"), ("WRONG\n", "not the recovery code")):
         monkeypatch.setattr(sys, "stdin", io.StringIO(text))
@@ -83,6 +89,7 @@ async def test_administrator_runs_a_team_from_creation_to_removal(machine, monke
     await succeeds(ann, "restart")
     await bob.set_up("team", "leave")
     assert sorted(bob.goenv.read_text().splitlines()) == untouched
+    assert "Removed bob (" in await succeeds(ann, "team", "remove", "bob", "--yes")
 
 
 async def _lists(user, count):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -14,22 +13,26 @@ from p2pmods.protocol.team.document import Document
 from p2pmods.protocol.team.edits import Editor, claim_for, format_recovery_code, root_key
 from p2pmods.protocol.team.entries import (
     MAX_ENTRIES,
+    MAX_NUMBER,
     MAX_TEAM_ADDRESSES,
     Addresses,
+    Policy,
+    Roll,
+    Seat,
     Standing,
     decode_entries,
     encode_entries,
     open_entry,
 )
 from p2pmods.protocol.team.messages import NOT_READY, REJECTED
-from p2pmods.protocol.team.redemption import Refusal, check_claim
-from p2pmods.protocol.wire.codec import evolve
+from p2pmods.protocol.team.redemption import Refusal, check_claim, open_ticket
+from p2pmods.protocol.wire.codec import MAX_ELEMENTS, evolve
 
 NOW, DAY = 1_800_000_000, 86400
 CODE = format_recovery_code(bytes(20))
 ROOT = root_key(CODE)
 TEAM = node_id(ROOT)
-KEYS = [Ed25519PrivateKey.from_private_bytes(bytes([i]) * 32) for i in range(40)]
+KEYS = [Ed25519PrivateKey.from_private_bytes(bytes([i]) * 32) for i in range(100)]
 ANN, BOB, CY, EVE, MALLORY = KEYS[:5]
 IDS = {key: node_id(key) for key in KEYS}
 
@@ -94,14 +97,15 @@ def test_administrator_cannot_appoint_or_remove_another():
     assert IDS[BOB] in edit(document, ANN).remove([IDS[BOB]], [], secret(1)).members
 
 
-def test_removal_voids_tickets_and_the_admissions_that_it_had_not_seen():
+def test_removal_voids_tickets_and_makes_the_keys_that_it_had_not_seen_wait():
     before, ticket = office(BOB, EVE)
     after = edit(before, ANN, NOW + 9).remove([IDS[EVE]], [], secret(1))
     stale = admit(before, BOB, ticket, MALLORY)
     merged = union(after, stale)
     assert merged.members == {IDS[ANN], IDS[BOB]}
-    assert merged.digest == after.digest
-    assert "void" in str(refusal(merged, ticket))
+    assert set(merged.waiting) == {IDS[MALLORY]}
+    assert "approval" in str(refusal(merged, ticket))
+    assert "void" in str(refusal(merged, ticket, CY))
     assert "removed" in str(refusal(merged, ticket, EVE))
     assert not any(merged.may_link(IDS[key], secret(0)) for key in (EVE, MALLORY))
     assert not merged.may_link(IDS[EVE], secret(1))
@@ -123,16 +127,15 @@ def test_simultaneous_removals_keep_neither_secret():
     assert edit(merged, BOB).name_secret(secret(3)).names_secret(secret(3))
 
 
-def test_dismissal_keeps_the_known_edits_of_the_administrator_and_voids_the_others():
+def test_dismissal_keeps_the_known_edits_of_the_administrator():
     document = edit(office(BOB, CY, EVE)[0], ROOT).appoint(IDS[BOB])
     document = edit(edit(document, ANN).remove([IDS[EVE]], [], secret(1)), ANN).set_policy("cooldown = '7d'", "ann")
     document, ci = edit(document, ANN).invite(b"c" * 16, 0, "ci")
-    dismissed = edit(document, ROOT, NOW + 1).dismiss(IDS[ANN], secret(2))
-    stolen = edit(edit(document, ANN, NOW + 5).remove([IDS[CY]], [], secret(3)), ANN).set_policy("", "ann")
-    merged = union(dismissed, stolen)
+    merged = edit(document, ROOT, NOW + 1).dismiss(IDS[ANN], secret(2))
     assert merged.members == {IDS[ANN], IDS[BOB], IDS[CY]}
-    assert merged.standing(IDS[EVE]) == Standing.REMOVED
-    assert (merged.policy.body.text, merged.names_secret(secret(2))) == ("cooldown = '7d'", True)
+    assert (merged.standing(IDS[EVE]), merged.rolls.unreviewed()) == (Standing.REMOVED, set())
+    assert [item.text for item in merged.policies.applied] == ["cooldown = '7d'"]
+    assert (merged.names_secret(secret(2)), merged.needs_roll, merged.policies.needs_merge) == (True, False, False)
     assert check_claim(merged, IDS[MALLORY], claim_for(ci, IDS[MALLORY]), clock=NOW, now=NOW).body.label == "ci"
 
 
@@ -201,105 +204,122 @@ def test_tampered_foreign_and_oversized_documents_are_rejected():
         assert {signed.id for signed in entries} <= document.entries.keys()
 
 
-@dataclass
-class Simulation:
-    """Nodes that edit their own copies, and meet as `DocumentSync` lets them. Removed keys are hostile."""
-
-    rng: random.Random
-    documents: dict = field(default_factory=dict)
-    secrets: dict = field(default_factory=dict)  # all that each node has ever had
-    history: list = field(default_factory=list)
-    tickets: list = field(default_factory=list)
-    removed: set = field(default_factory=set)
-    now: int = NOW
-
-    def update(self, key, document):
-        self.documents[key] = document
-        self.history.append(document)
-
-    def new_secret(self, key):
-        self.secrets[key].add(value := self.rng.randbytes(32))
-        return value
-
-    def meet(self, one, other):
-        """Each node takes the other's entries if the other regards it as a member, and then the secret too."""
-        for asker, responder in ((one, other), (other, one), (one, other)):
-            document = self.documents[responder]
-            if IDS[asker] in document.members:
-                self.update(asker, self.documents[asker].merged(document.entries.values()))
-                self.secrets[asker] |= set(filter(document.names_secret, self.secrets[responder]))
-
-    def resolve_fork(self, key):
-        if self.documents[key].secret is None and IDS[key] in self.documents[key].admins:
-            self.update(key, edit(self.documents[key], key, self.now).name_secret(self.new_secret(key)))
-
-    def step(self, group):
-        rng, self.now = self.rng, self.now + self.rng.randrange(3)
-        key, other = rng.choice(group), rng.choice(group)
-        document = self.documents[key]
-        editor, action = edit(document, key, self.now), rng.random()
-        if action < 0.4:
-            self.meet(key, other)
-            self.resolve_fork(key)
-        elif action < 0.5:  # a replay of any part of any earlier document
-            old = list(rng.choice(self.history).entries.values())
-            self.update(key, document.merged(rng.sample(old, rng.randrange(len(old) + 1))))
-        elif action < 0.65:
-            self.update(key, editor.set_policy(f"# {rng.random()}", ""))
-        elif action < 0.75:
-            document, ticket = editor.invite(rng.randbytes(16), DAY, "")
-            self.update(key, document)
-            self.tickets.append(ticket)
-        elif action < 0.87:
-            self.redeem(key, [*self.removed, *[new for new in KEYS if new not in self.documents][:1]])
-        elif (victim := rng.choice(KEYS[3:8])) in self.documents:  # The first three keys are administrators.
-            self.update(key, editor.remove([IDS[victim]], [], self.new_secret(key)))
-            if self.documents[key].state != document.state:
-                self.removed.add(victim)
-
-    def redeem(self, witness, candidates):
-        """Let a new key try any ticket, or a removed key the one with which it joined."""
-        document, key = self.documents[witness], self.rng.choice(sorted(candidates, key=IDS.get))
-        ticket = self.tickets[0] if key in self.removed else self.rng.choice(self.tickets)
-        if IDS[witness] in document.members:
-            try:
-                self.update(witness, admit(document, witness, ticket, key, self.now))
-            except Refusal:
-                return
-            self.documents.setdefault(key, Document(TEAM))
-            self.secrets.setdefault(key, set())
-            self.meet(key, witness)
+def test_secret_is_not_enough_for_a_link():
+    document, ci = edit(office(BOB)[0], ANN).invite(b"c" * 16, 0, "ci")
+    ticket = open_ticket(document, IDS[EVE], claim_for(ci, IDS[EVE])).body.id
+    member_ticket = document.seats[IDS[BOB]].ticket
+    allowed = [document.may_link(IDS[EVE], secret(0), claimed) for claimed in (None, member_ticket, ticket)]
+    assert allowed == [False, False, True]
+    assert not document.may_link(IDS[EVE], secret(1), ticket)
+    assert not edit(document, ANN).remove([], [ticket], secret(1)).may_link(IDS[EVE], secret(1), ticket)
 
 
-@pytest.mark.parametrize("seed", range(40))
-def test_random_edits_partitions_and_replays_converge(seed):
-    team, admins = KEYS[:8], KEYS[:3]
-    document, ticket = office(*team[1:])
-    for key in admins:
-        document = edit(document, ROOT).appoint(IDS[key])
-    run = Simulation(random.Random(seed), dict.fromkeys(team, document), {key: {secret(0)} for key in team})
-    run.history, run.tickets = [document], [ticket]
-    for _ in range(6):
-        nodes = run.rng.sample(list(run.documents), len(run.documents))
-        cut = run.rng.randrange(1, len(nodes))
-        for _ in range(20):
-            run.step(run.rng.choice([nodes[:cut], nodes[cut:]]))
-    if seed % 2:  # The owner of the recovery code dismisses an administrator, on a machine that has heard from it.
-        run.meet(ANN, CY)
-        run.update(ANN, edit(run.documents[ANN], ROOT, run.now).dismiss(IDS[CY], run.new_secret(ANN)))
-    for _ in range(4):
-        for key in run.documents:
-            run.meet(key, ANN)
-            run.meet(key, BOB)
-            run.resolve_fork(key)
+def test_stale_member_lets_the_invite_of_an_unknown_administrator_wait():
+    before, ticket = office(BOB)
+    after = edit(admit(before, ANN, ticket, CY), ROOT).appoint(IDS[CY])
+    assert refusal(before, edit(after, CY).invite(b"n" * 16, DAY, "")[1]).code == NOT_READY
 
-    final = run.documents[ANN]
-    members = [key for key in run.documents if IDS[key] in final.members]
-    assert {run.documents[key].digest for key in members} == {final.digest}
-    holders = {key for key, known in run.secrets.items() if any(map(final.names_secret, known))}
-    assert holders == set(members)
-    assert run.removed.isdisjoint(members)
-    assert set(team) - run.removed <= set(members)
-    everything = [signed for old in run.history for signed in old.entries.values()]
-    replayed = final.merged(everything)
-    assert (replayed.members, replayed.secret, replayed.policy) == (final.members, final.secret, final.policy)
+
+def test_team_keeps_admitting_after_as_many_have_left_as_it_can_have_members(monkeypatch):
+    monkeypatch.setattr("p2pmods.protocol.team.document.MAX_MEMBERS", 5)
+    document, ticket = office()
+    for key in KEYS[1:12]:
+        document = admit(document, ANN, ticket, key)
+        assert IDS[key] in document.members
+        document = edit(document, key).describe_self("", "", b"", has_left=True)
+    assert document.needs_roll  # Older nodes count those that have left.
+    assert not edit(document, ANN).settle(secret(1)).needs_roll
+
+
+def stolen_edits(document):
+    """Return what the thief of Ann's machine does: remove everyone, deny everything, and invite itself."""
+    document = edit(document, ANN, NOW + 5).remove(document.members - {IDS[ANN]}, [], secret(3))
+    document, ticket = edit(edit(document, ANN).set_policy("deny all", "ann"), ANN).invite(b"x" * 16, DAY, "")
+    return admit(document, ANN, ticket, MALLORY)
+
+
+def recovered(document):
+    return edit(edit(document, ROOT).appoint(IDS[BOB]), ROOT, NOW + 9).dismiss(IDS[ANN], secret(2))
+
+
+def test_recovery_code_wins_against_a_stolen_administrator():
+    before = edit(office(BOB, CY, EVE)[0], ANN).set_policy("deny one", "ann")
+    stolen = stolen_edits(before)
+    merged = recovered(before).received(IDS[ANN], list(stolen.entries.values()))
+    assert (merged.admins, merged.members) == ({IDS[BOB]}, {IDS[ANN], IDS[BOB]})
+    assert (merged.rolls.unreviewed() - merged.members, set(merged.waiting)) == ({IDS[CY], IDS[EVE]}, {IDS[MALLORY]})
+    assert [item.text for item in merged.policies.applied] == ["deny one", "deny all"]
+
+    merged = edit(merged, BOB).remove([IDS[ANN], IDS[MALLORY], IDS[EVE]], [], secret(4))
+    merged = edit(edit(merged, BOB).approve([IDS[CY]], secret(4)), BOB).set_policy("deny one", "bob")
+    assert (merged.members, merged.waiting, merged.rolls.unreviewed()) == ({IDS[BOB], IDS[CY]}, {}, set())
+    assert merged.merged(stolen.entries.values()) is merged
+
+    # The thief ignores the dismissal, and goes on.
+    again = edit(edit(stolen, ANN, NOW + 99).remove([IDS[CY]], [], secret(5)), ANN).set_policy("deny more", "ann")
+    assert merged.received(IDS[ANN], list(again.entries.values())) is merged
+
+
+def test_former_administrator_lifts_nothing():
+    document = edit(office(BOB, CY, EVE)[0], ROOT).appoint(IDS[BOB])
+    document = edit(edit(document, BOB).remove([IDS[EVE]], [], secret(1)), BOB).set_policy("deny one", "bob")
+    lifted = edit(edit(document, ANN).approve([IDS[EVE]], secret(1)), ANN).set_policy("", "ann")
+    merged = union(edit(document, ROOT).dismiss(IDS[ANN], secret(2)), lifted)
+    assert IDS[EVE] not in merged.members
+    assert "deny one" in [item.text for item in merged.policies.applied]
+
+
+def test_extreme_roll_of_a_thief_does_not_stop_later_edits():
+    before, _ = office(BOB, CY)
+    junk = [bytes([i % 256, i // 256]) * 8 for i in range(MAX_ELEMENTS)]
+    seats = tuple(Seat(item.hex().ljust(52, "a"), Standing.REMOVED.value, b"\xff" * 8) for item in junk)
+    roll = Roll(MAX_NUMBER, 0, tuple(junk), seats, tuple(item[:8] for item in junk))
+    stolen = edit(before, ANN)._add(roll, Policy(1, MAX_NUMBER, IDS[ANN], "", NOW, "deny all"))
+    for document in (union(recovered(before), stolen), recovered(stolen)):
+        document = edit(edit(document, BOB).settle(secret(4)), BOB).approve([IDS[CY]], secret(4))
+        document, ci = edit(document, BOB).invite(b"c" * 16, 0, "ci")
+        document = edit(document, BOB).remove([IDS[ANN]], [document.invitations[0].body.id], secret(5))
+        document = edit(document, BOB).set_policy("", "bob")
+        assert (document.members, document.names_secret(secret(5))) == ({IDS[BOB], IDS[CY]}, True)
+        assert [item.text for item in document.policies.applied] == [""]
+        assert "removed the CI value" in str(refusal(document, ci))
+
+
+def test_administrator_that_has_left_is_no_longer_one_even_with_a_backup():
+    backup = edit(office(BOB, CY)[0], ROOT).appoint(IDS[BOB])
+    left = edit(edit(backup, ANN).resign(), ANN).describe_self("ann", "", b"", has_left=True)
+    assert (left.admins, left.members, left.secret) == ({IDS[BOB]}, {IDS[BOB], IDS[CY]}, backup.secret)
+    returned = edit(left, ANN, NOW + 1).describe_self("ann", "", b"", has_left=False)
+    assert (IDS[ANN] in returned.members, returned.admins) == (True, {IDS[BOB]})
+    later, ticket = edit(backup, ANN).invite(b"l" * 16, DAY, "")
+    merged = union(returned, edit(later, ANN).resign())  # A second resignation lists the new ticket.
+    assert "not from a current administrator" in str(refusal(merged, ticket))
+
+
+def test_oldest_rolls_stay_replaced_when_their_ids_no_longer_fit(monkeypatch):
+    monkeypatch.setattr("p2pmods.protocol.team.edits.MAX_ELEMENTS", 6)
+    history = [office(BOB)[0]]
+    for number in range(20):
+        history.append(edit(history[-1], ANN).remove([], [], secret(number)))
+    assert union(*history).digest == history[-1].digest
+
+
+def older_policy(document, key, text):
+    """Set a policy as commit 1c2a612 does."""
+    latest = document.policies.latest
+    number = latest.rank[1] + 1 if latest and latest.rank[0] == document.epoch else 1
+    return edit(document, key)._add(Policy(document.epoch, number, IDS[key], "", NOW, text))
+
+
+def test_older_administrator_replaces_only_the_policies_that_it_has_seen():
+    first = older_policy(edit(office(BOB)[0], ROOT).appoint(IDS[BOB]), BOB, "first")
+    second = older_policy(first, BOB, "second")
+    by_ann = edit(second, ANN).set_policy("new", "")
+    assert [item.text for item in union(by_ann, first).policies.applied] == ["new"]
+    merged = union(by_ann, older_policy(older_policy(second, BOB, "third"), BOB, "fourth"))
+    assert [item.text for item in merged.policies.applied] == ["fourth", "new"]
+
+    merged = edit(merged, ANN).set_policy("both", "", is_merge=True)
+    assert (merged.policies.has_conflict, merged.policies.needs_merge) == (True, False)
+    copied = merged.policies.latest.signed.body.text  # An older release prints the last line too.
+    assert [item.text for item in older_policy(merged, BOB, copied).policies.applied] == [copied]
