@@ -137,6 +137,7 @@ class ModuleProxyApi:
             is_probe = bool(import_paths) and failure.name.endswith(".info")
             if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_package_path(route):
                 return failure_response(failure, strict=access.strict)  # `go` may have the module in its own cache.
+            failure = failure if access.is_public_only else self._with_ci_value_advice(route, failure)
             if not cached_only:
                 self._failures.count(failure)
             is_reported = False
@@ -161,6 +162,16 @@ class ModuleProxyApi:
             )
             self._failures.count(store_failure)
             return failure_response(store_failure, strict=access.strict)
+
+    def _with_ci_value_advice(self, route: FileRoute | ListRoute | QueryRoute, failure: FetchFailed) -> FetchFailed:
+        """Say so if teammates were not asked because the job's CI value lacks the path."""
+        path = route.key.module.path if isinstance(route, FileRoute) else route.path
+        is_explained = failure.summary or failure.verdict is FailureVerdict.REFUSED
+        if is_explained or not self._privacy.shared.has_outdated_ci_value(path):
+            return failure
+        summary = "the team began to share this path after this job's CI value was created"
+        advice = "ask an administrator for a new CI value, which `p2pmods team invite --ci LABEL` prints"
+        return FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
 
     async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute, *, cached_only: bool = True) -> bool:
         """Report whether the path is a directory inside an available module, and so probably not a module itself."""

@@ -74,6 +74,13 @@ class SharedPaths:
         """Return whether a team's policy calls `path` private, whether or not the user has accepted that."""
         return any(patterns.matches(path) for listed in self.policies.values() for patterns in listed)
 
+    def has_outdated_ci_value(self, path: str) -> bool:
+        """Return whether a team's policy lists `path`, but this job's CI value was created before it did."""
+        listed = (
+            patterns for team in self.swarms if team.is_ci_job for patterns in self.policies.get(team.team_id, ())
+        )
+        return not self.matches(path) and any(patterns.matches(path) for patterns in listed)
+
     def shared_with(self, team: PrivateSwarm) -> Patterns:
         """Return the patterns that the user and the team's policy both want to share."""
         return reduce(intersect_patterns, self.policies.get(team.team_id, ()), team.patterns)

@@ -25,6 +25,7 @@ from p2pmods.suggested_commands import suggest
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.gomod.patterns import Patterns
     from p2pmods.policy.team_policy import TeamPolicy
     from p2pmods.reports.team import DeniedNeeds, TeamReport
 
@@ -68,6 +69,7 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
         for warning in rule_warnings(replace(config, deny=policy.deny, allow=policy.allow)):
             warn(str(warning))
         _print_denied(node.post(route, {"action": "preview_policy", "text": text})["denied"], report)
+        _warn_of_ci_values(added, report)
         print_last_contact(report)
         require_yes(skip=skip_confirmation)
         told = node.post(route, {"action": "set_policy", "text": text, "replaced": old})["told"]
@@ -83,6 +85,15 @@ def _parse(text: str, file: Path) -> TeamPolicy:
         return parse_policy(text)
     except ValueError as error:
         raise UserError(f"invalid policy in {printable(str(file))}: {printable_problem(str(error))}") from error
+
+
+def _warn_of_ci_values(added: Patterns, report: TeamReport) -> None:
+    """Warn that a CI value contains the private paths that the team shared when it was created."""
+    if added and (values := [printable(item["label"]) for item in report["invites"] if item["label"]]):
+        warn(
+            f"jobs cannot download {added} with a CI value that was created without it: {', '.join(values)}\n"
+            f"hint: to replace one, run `{suggest('team remove LABEL')}` and `{suggest('team invite --ci LABEL')}`"
+        )
 
 
 def _print_denied(denied: list[DeniedNeeds], report: TeamReport) -> None:
