@@ -71,6 +71,8 @@ MIN_CONTACT_WAIT: Final = 2.0
 MAX_CONTACT_WAIT: Final = 8.0
 SECOND_ANSWER_WAIT: Final = 0.25  # seconds; the first node to answer may be behind, or may have been removed
 
+Version = tuple[bytes, bytes, bytes | None]  # a document's state, its digest and its secret
+
 log = structlog.get_logger()
 
 
@@ -101,7 +103,7 @@ class DocumentSync:
         self._entrance_scope = trio.CancelScope()
         self._scope = trio.CancelScope()
         self._changed = trio.Event()
-        self._told: BoundedDict[str, object] = BoundedDict(MAX_PEERS)  # the `_version` that each node has, or will
+        self._told: BoundedDict[str, Version] = BoundedDict(MAX_PEERS)  # the `_version` that each node has, or will
         self._jobs: BoundedDict[str, bytes] = BoundedDict(MAX_JOBS)  # the ID of the CI ticket that each has claimed
         self._untold: set[str] = set()  # nodes with which the last exchange failed
         self._busy: set[str | Address] = set()
@@ -234,8 +236,8 @@ class DocumentSync:
         return team if team is not None and team.team_id == self.document.team_id else None
 
     @property
-    def _version(self) -> object:
-        return self.document.current.digest, self.document.secret
+    def _version(self) -> Version:
+        return self.document.current.state, self.document.current.digest, self.document.secret
 
     def _meshes(self) -> list[Mesh]:
         return [mesh for mesh in self._teams.meshes() if mesh.team_id == self.document.team_id]
@@ -317,23 +319,21 @@ class DocumentSync:
     ) -> str | None:
         """Request the entries and the secret that this node lacks. Return why that failed, or None.
 
-        With `wants_claim`, the request lists an entry that does not exist. That makes even an older node send a
-        request of its own, which has its claim, before it responds.
+        Unless `is_reply` is set, the peer also requests what it lacks. See `_fetch` for `wants_claim`.
         """
         if (team := self._team) is None:
             return "this node has left the team"
-        claim = None if team.ticket is None else claim_for(team.ticket, links.node_id)
-        known, version = b"".join(self.document.current.entries), self._version
-        known += bytes(ID_SIZE) * wants_claim
-        request = GetEntries(known, hash_secret(self.document.secret or b""), claim, int(time.time()), is_reply)
         try:
-            head, entries = await self._request(links, node, request)
+            if not (is_reply or wants_claim) and self._may_void_entries_of(node):
+                with suppress(PeerRefused):
+                    await self._fetch(links, node, team, is_reply=True)
+            version = self._version
+            head = await self._fetch(links, node, team, is_reply=is_reply, wants_claim=wants_claim)
         except PeerError as error:
             is_credible = node in self.document.current.members or not self.document.current.entries
             if isinstance(error, PeerRefused) and error.code in (NOT_READY, REJECTED) and is_credible:
                 self.refusals[node] = error
             return str(error.reason)
-        await self.document.merge(partial(_with_entries, entries, team, node, claim), [head.secret, team.secret])
         if not self.document.current.entries:
             return "it is not a member, or has an outdated document"
         await self._describe_self()  # A machine that has left and returned is a member once its profile says so.
@@ -346,6 +346,27 @@ class DocumentSync:
         if (mesh := self._mesh) is not None and links is not mesh.links and mesh.swarm.secret == self.document.secret:
             self._nursery.start_soon(connect_member, mesh, node, head.addresses)
         return None
+
+    def _may_void_entries_of(self, node: str) -> bool:
+        """Return whether `node` may not know the team's state. An older node then drops what a merge should keep."""
+        document, told = self.document.current, self._told.get(node)
+        return bool(document.rolls.heads) and node not in self._jobs and (told is None or told[0] != document.state)
+
+    async def _fetch(
+        self, links: Links, node: str, team: PrivateSwarm, *, is_reply: bool, wants_claim: bool = False
+    ) -> EntriesFollow:
+        """Send one request, and merge the entries in the response. Raises PeerError.
+
+        With `wants_claim`, the request lists an entry that does not exist. That makes even an older node send a
+        request of its own, which has its claim, before it responds.
+        """
+        claim = None if team.ticket is None else claim_for(team.ticket, links.node_id)
+        known = b"".join(self.document.current.entries) + bytes(ID_SIZE) * wants_claim
+        request = GetEntries(known, hash_secret(self.document.secret or b""), claim, int(time.time()), is_reply)
+        head, entries = await self._request(links, node, request)
+        await self.document.merge(partial(_with_entries, entries, team, node, claim), [head.secret, team.secret])
+        await self._settle()  # An older peer then gets the correction together with the entries that need it.
+        return head
 
     async def _request(self, links: Links, node: str, request: GetEntries) -> tuple[EntriesFollow, list[Signed[Any]]]:
         """Send a request, and verify the signatures in the response. Raises PeerError."""
