@@ -221,6 +221,7 @@ class SwarmRunner:
 
     async def graceful_leave(self) -> None:
         """Release this node's leases, and notify the peers that are downloading from it."""
+        self.mesh.directory.server.leave()
         with trio.move_on_after(self._limits.swarms.leave_timeout):
             await self.mesh.zip_claims.release_all()
         self.mesh.incoming_files.close()

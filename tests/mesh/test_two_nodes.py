@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.peers.client import PeerFetcher
@@ -320,6 +321,18 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, cluster: Clu
         nursery.start_soon(cluster.stop, fetcher)
         sources = await fetch_all(nodes[1:])
     check_taken_over(world, sources)
+
+
+async def test_home_that_is_stopping_grants_no_lease(world: World, cluster: Cluster) -> None:
+    world.publish()
+    nodes = await start_nodes(cluster, 3)
+    home = first_home(WIDGET, nodes)
+    await home.node.swarms.graceful_leave()  # Its links stay open for a moment after this.
+    with capture_logs() as logs:
+        await fetch_all([node for node in nodes if node is not home])
+    grants = [entry["detail"] for entry in logs if entry.get("detail", "").startswith("lease granted")]
+    assert len(grants) == 1
+    assert home.node.node_id[:8] not in grants[0]
 
 
 @pytest.mark.limits(

@@ -98,6 +98,7 @@ class DirectoryServer:
         self._pending: dict[int, _PendingReply] = {}
         self._changed = trio.Event()
         self._client: DirectoryClient | None = None
+        self._is_leaving = False
         for message_class, handler in (
             (Claim, self._on_claim),
             (GrantIntent, _handle_legacy_grant_intent),
@@ -133,6 +134,11 @@ class DirectoryServer:
         """Handle a resume from sleep: forget all leases and providers, and refuse the claims that are waiting."""
         self._carry_out(self._home.wake())
 
+    def leave(self) -> None:
+        """Refuse the waiting claims and all later ones, because the next home would not know of their leases."""
+        self._is_leaving = True
+        self._carry_out(self._home.wake())
+
     def holders(self, key: bytes) -> tuple[Holder, ...]:
         """Return at most MAX_LOOKUP_HOLDERS providers of this key, in random order."""
         return self._provider_records.table.holders(key, MAX_LOOKUP_HOLDERS, now=trio.current_time())
@@ -158,6 +164,9 @@ class DirectoryServer:
     async def _decide(self, peer: str, claim: Claim) -> _PendingReply:
         """Pass a peer's claim to the `LeaseHome` machine, and wait for its decision."""
         pending = _PendingReply()
+        if self._is_leaving:
+            pending.reason = "this node is shutting down"
+            return pending
         if len(self._pending) >= self._limits.max_pending_claims:
             pending.reason = "too many concurrent claims"
             return pending
