@@ -42,6 +42,7 @@ MAX_REMEMBERED_VERSIONS: Final = 4096
 SILENCE_TIMEOUT: Final = 2.5
 HOME_SILENCE_TIMEOUT: Final = 0.5  # the same for its role as a home, which another teammate can take over
 CHECK_TIMEOUT: Final = 15.0  # seconds for which a check waits; longer than the link to a dead teammate stays open
+CHECK_PAUSE: Final = 10.0  # seconds between checks, because every connection on a slow uplink looks suspicious
 
 
 class Holders:
@@ -169,6 +170,7 @@ class Holders:
             async with open_tasks() as tasks:
                 for node in self.online():
                     tasks.start_soon(self._check, node)
+            await trio.sleep(CHECK_PAUSE)
             self._check_wanted = trio.Event()
 
     async def _check(self, node: str) -> None:
