@@ -99,7 +99,7 @@ def swarm_invite(name: str, data: Path | None) -> None:
     "--without",
     metavar="NODE",
     multiple=True,
-    help=with_default("Revoke the teammate with this name or ID. Can be repeated.", "none"),
+    help=with_default("Revoke the teammate with this name, node ID or ID prefix. Can be repeated.", "none"),
 )
 @click.option("--online-only", is_flag=True, help="Exclude all offline teammates too. They then need the new invite.")
 @data_option

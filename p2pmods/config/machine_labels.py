@@ -18,6 +18,7 @@ FILE_NAME: Final = "names.json"
 MAX_NAME_LENGTH: Final = 63  # characters, the limit for a DNS label
 MAX_FILE_SIZE: Final = 1 << 20  # bytes; enough for 1024 escaped names
 SHORT_ID_LENGTH: Final = 8  # characters of a node ID; enough to distinguish a few thousand nodes
+MIN_REVOKED_PREFIX: Final = 4  # characters of an ID that `swarm rotate --without` accepts
 _MARKUP: Final = frozenset('<>&"\\')
 # Words that already have a meaning in command output and on the dashboard.
 _RESERVED_NAMES: Final = ("here", "this machine", "this node", "localhost", "outside", "upstream")
@@ -79,27 +80,31 @@ def node_label(node: str, names: Mapping[str, str]) -> str:
     return f"{names[node]} ({short_id(node)})" if names.get(node) else short_id(node)
 
 
-def matching_members(text: str, names: Mapping[str, str]) -> list[str]:
-    """Return the IDs in `names` that `text` refers to, by a prefix or else by their name.
+def matching_members(text: str, *groups: Mapping[str, str], min_prefix: int = SHORT_ID_LENGTH) -> list[str]:
+    """Return the IDs that `text` refers to by a prefix, or else by a name in the first of `groups` that has it.
 
-    A machine chooses its own name, so an ID has priority. A prefix must be as long as those shown to users, because a
-    shorter one may be a mistyped name, or the name of a machine that is no longer in the team.
+    A machine chooses its own name, so an ID that is as long as those shown to users has priority. A shorter prefix
+    may be a mistyped name, or the name of a machine that is no longer in the team.
     """
     wanted = text.strip().casefold()
-    by_id = [node for node in names if len(wanted) >= SHORT_ID_LENGTH and node.startswith(wanted)]
-    return by_id or [node for node, name in names.items() if wanted and name.casefold() == wanted]
+    by_id = list(dict.fromkeys(node for names in groups for node in names if node.startswith(wanted)))
+    if by_id and len(wanted) >= SHORT_ID_LENGTH:
+        return by_id
+    for names in groups:
+        if by_name := [node for node, name in names.items() if wanted and name.casefold() == wanted]:
+            return by_name
+    return by_id if len(wanted) >= min_prefix else []
 
 
-def find_member(text: str, names: Mapping[str, str], others: Mapping[str, str] | None = None) -> str:
-    """Return the one ID in `names` that `text` refers to, or else the one in `others`. Raises UserError."""
-    found = matching_members(text, names)
-    if others and not found:
-        return find_member(text, others)
+def find_member(text: str, *groups: Mapping[str, str], min_prefix: int = SHORT_ID_LENGTH) -> str:
+    """Return the one result of `matching_members`. Raises UserError."""
+    found = matching_members(text, *groups, min_prefix=min_prefix)
+    names = {node: name for group in groups for node, name in group.items()}
     if len(found) > 1:
         labels = ", ".join(sorted(node_label(node, names) for node in found)[:10])
         raise UserError(f"{printable(text)} matches several teammates: {labels}", hint="use the ID instead")
     if not found:
-        advice = f"use a name or an ID of at least {SHORT_ID_LENGTH} characters from `{suggest('team list')}`"
+        advice = f"use a name or an ID of at least {min_prefix} characters from `{suggest('team list')}`"
         raise UserError(f"no teammate has the name or ID {printable(text)}", hint=advice)
     return found[0]
 

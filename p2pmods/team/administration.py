@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.joined_swarms import MAX_HOST_LENGTH, MAX_TICKET_ADDRESSES, format_invite, new_secret
-from p2pmods.config.machine_labels import find_member, node_label
+from p2pmods.config.machine_labels import MIN_REVOKED_PREFIX, find_member, node_label
 from p2pmods.config.team_patterns import NO_PATTERNS
 from p2pmods.config.tickets import SEED_SIZE
 from p2pmods.config.values import Address, parse_address
@@ -115,7 +115,8 @@ class Administration:
             current = _names(document) | tickets
             settled = document.rolls.removals.keys() - document.rolls.unreviewed() - document.waiting.keys()
             others = _labeled(document, document.non_members - settled)
-            removed.extend(dict.fromkeys(find_member(name, current, others) for name in names))
+            found = (find_member(name, current, others, min_prefix=MIN_REVOKED_PREFIX) for name in names)
+            removed.extend(dict.fromkeys(found))
             for node in removed:
                 self._check_removable(document, node)
             if is_online_only:

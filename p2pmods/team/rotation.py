@@ -32,7 +32,7 @@ import trio
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
-from p2pmods.config.machine_labels import find_member, matching_members
+from p2pmods.config.machine_labels import MIN_REVOKED_PREFIX, find_member, matching_members
 from p2pmods.config.team_document import document_path, policy_copy_path
 from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable, problem_of
@@ -257,7 +257,8 @@ class Rotation:
             old, mesh = self._running_team(name)
         # A member that is about to be revoked has no say in who else is a member.
         names = {node: mesh.context.names.of(node) for node in mesh.lookups.online}
-        asked = [node for node in names if not any(matching_members(text, {node: names[node]}) for text in without)]
+        named = {node for text in without for node in matching_members(text, names, min_prefix=MIN_REVOKED_PREFIX)}
+        asked = [node for node in names if node not in named]
         rosters = await collect_rosters(mesh, asked)
         async with self._teams.lock:
             if self._running_team(name) != (old, mesh):
@@ -268,7 +269,9 @@ class Rotation:
             _refresh(roster, mesh)
             roster.expire(now=now)
             known = {node: member.name for node, member in roster.members.items()}
-            revoked = tuple(dict.fromkeys(find_member(text, known) for text in without))
+            revoked = tuple(
+                dict.fromkeys(find_member(text, known, min_prefix=MIN_REVOKED_PREFIX) for text in without)
+            )
             online = (mesh.links.linked() | rosters.keys()).difference(revoked)
             members = online.union(entry.node_id for entry in listed if not entry.absence)
             entries = tuple(

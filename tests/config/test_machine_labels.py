@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from p2pmods.config.load import load_config
 from p2pmods.config.machine_labels import (
     FILE_NAME,
+    MIN_REVOKED_PREFIX,
     find_member,
     is_machine_name,
     name_from_hostname,
@@ -98,3 +99,9 @@ def test_short_name_is_never_the_prefix_of_an_id(length: int) -> None:
 
 def test_displayed_id_has_priority_over_a_name() -> None:
     assert find_member(ANN[:8], {ANN: "ann", "b" * 52: ANN[:8]}) == ANN
+    assert find_member(ANN[:8], {"b" * 52: ANN[:8]}, {ANN: "ann"}) == ANN
+
+
+def test_rotation_accepts_a_shorter_prefix_unless_it_is_a_name() -> None:
+    assert find_member(ANN[:4], {ANN: "ann"}, min_prefix=MIN_REVOKED_PREFIX) == ANN
+    assert find_member(ANN[:4], {ANN: "ann", "b" * 52: ANN[:4]}, min_prefix=MIN_REVOKED_PREFIX) == "b" * 52

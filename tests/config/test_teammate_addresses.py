@@ -21,5 +21,5 @@ def test_given_port_is_the_only_one(text):
 
 @pytest.mark.parametrize("text", ["host:", "host:0", "host:x", "a b", "https://host", "a:b:c"])
 def test_invalid_address_is_rejected(text):
-    with pytest.raises(ValueError, match="port|host|URL"):
+    with pytest.raises(ValueError, match=r"port|host|URL"):
         parse_teammates([text], 3072)
