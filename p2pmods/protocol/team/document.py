@@ -281,16 +281,16 @@ class Document:
                 if all(removal.time < ticket.body.issued for removal in removals):
                     by_witness.setdefault(signed.signer, []).append((ticket.body.issued, signed))
         found: dict[str, Signed[Admission]] = {}
-        # A removed machine can sign any number of admissions, so those of members come first.
-        for witnesses in (list(self.admitted), [*self.seats, *self.rolls.listed_by_former()]):
-            while witnesses:
-                signed_by_them = (item for node in witnesses for item in by_witness.pop(node, ()))
-                ordered = sorted(signed_by_them, key=lambda item: (-item[0], item[1].id))
-                witnesses.clear()
-                for _, signed in ordered:
-                    if (node := signed.body.claim.node) not in found:
-                        found[node] = signed
-                        witnesses.append(node)
+        witnesses = [*self.seats, *self.rolls.listed_by_former()]
+        while witnesses:
+            signed_by_them = (item for node in witnesses for item in by_witness.pop(node, ()))
+            # A removed machine can sign any number of admissions, so those of members come first.
+            ordered = sorted(signed_by_them, key=lambda i: (i[1].signer not in self.admitted, -i[0], i[1].id))
+            witnesses = []
+            for _, signed in ordered:
+                if (node := signed.body.claim.node) not in found:
+                    found[node] = signed
+                    witnesses.append(node)
         return found
 
     def _is_genuine(self, ticket: Signed[Invitation]) -> bool:

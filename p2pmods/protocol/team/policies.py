@@ -79,10 +79,10 @@ class Policies:
         binding = _latest(current)
         self.kept = sorted((*binding, *_latest(former)), key=_order)
         self.replaced = _replaced(self.kept, by=binding)
-        remaining = [edit for edit in self.kept if self.replaced.isdisjoint((edit.name, *edit.parts))]
-        present = {edit.name for edit in remaining}
-        # A merge counts only in place of a policy that an older node has not passed on.
-        needed = (edit for edit in remaining if not (edit.merges and present.issuperset(edit.merges)))
+        remaining = [edit for edit in self.kept if edit.name not in self.replaced]
+        # A merge counts only in place of a policy that has not arrived, because an older node did not pass it on.
+        known = self.replaced.union(edit.name for edit in remaining)
+        needed = (edit for edit in remaining if not (edit.merges and known.issuperset(edit.merges)))
         self.applied = list({edit.name: edit for edit in needed}.values())
         self.latest = next((edit for edit in reversed(self.kept) if is_in_term(edit.signed)), None)
 
@@ -111,7 +111,7 @@ class Policies:
         return f"\n# p2pmods edit {epoch}.{self.next_number(epoch)} replaces={replaces} merges={merges}"
 
     def _parts(self) -> list[str]:
-        return sorted({name for edit in self.applied for name in edit.parts})
+        return sorted({name for edit in self.applied for name in edit.parts} - self.replaced)
 
 
 def _split(names: str) -> tuple[str, ...]:

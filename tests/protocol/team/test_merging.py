@@ -81,6 +81,8 @@ class Knowledge:
 
 def check_members(known, document):
     removals = known.of("remove")
+    # A former administrator's removal leaves no trace if it has taken that removal back.
+    lasting = {removal for removal in removals if known.is_valid(removal) or not known.lifts(removal)}
     for join in known.of("join"):
         node = join.subject
         own = [removal for removal in removals if removal.subject == node]
@@ -89,7 +91,7 @@ def check_members(known, document):
             for removal in own:
                 is_lifted = any(known.is_endorsed(edit, removal) for edit in known.lifts(removal))
                 assert is_lifted or known.is_appointed_despite(removal), "a removal was undone"
-            is_known = any(set(removals) <= other.ticket.past for other in known.of("join", subject=node))
+            is_known = any(lasting <= other.ticket.past for other in known.of("join", subject=node))
             assert is_listed or is_known or known.of("appoint", subject=node), "an unseen key stays after a removal"
         elif not known.has_left(node):
             if all(any(known.is_valid(edit) for edit in known.lifts(removal)) for removal in own):
@@ -105,12 +107,19 @@ def rules(texts):
     return {rule for text in texts for rule in re.findall(r"rule\d+", text)}
 
 
+def is_merged_with_a_doubted_policy(known, policy):
+    """Return whether a machine may know a former administrator's policy only from its combination with `policy`."""
+    merged = {event for merge in known.of("merge") if policy in merge.past for event in merge.past}
+    replaced = {event for other in known.of("policy") if known.is_valid(other) for event in other.past}
+    return any(event.kind == "policy" and not known.is_valid(event) for event in merged - replaced)
+
+
 def check_policy(known, document):
     policies, applied = known.of("policy"), rules(edit.text for edit in document.policies.applied)
     for policy in policies:
         later = [other for other in policies if policy in other.past]
         if any(map(known.is_valid, later)):
-            assert policy.subject not in applied, "a rule could not be lifted"
+            assert policy.subject not in applied or is_merged_with_a_doubted_policy(known, policy), "a rule stays"
         elif not later:
             assert policy.subject in applied, "a rule was dropped"
     assert document.policies.has_conflict == (len(applied) > 1), "a conflict is not reported"
@@ -382,7 +391,7 @@ def check_settled(team, machine, peers):
 
     holders = {other.node for other in team.machines if any(map(document.names_secret, other.secrets))}
     assert holders >= {other.node for other in peers}
-    assert holders.isdisjoint(document.rolls.removals.keys() - document.members)
+    assert holders.isdisjoint(document.rolls.removals.keys() - document.admins - document.members)
 
     older = OlderView(TEAM, entries)
     resigned = older.admins - document.admins  # For older nodes, only the recovery code ends a term.
