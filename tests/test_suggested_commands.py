@@ -30,6 +30,8 @@ PROSE = (
     "p2pmods join ",  # likewise
     "which `p2pmods swarm invite ",  # likewise
     "which `p2pmods team invite` prints",  # likewise
+    "which `p2pmods team invite --ci LABEL` prints",  # likewise
+    "ask an administrator to run `p2pmods team approve ",  # likewise
     "made by `p2pmods team create`",
     "that `p2pmods team create` printed",
     "a node started with `p2pmods up`",

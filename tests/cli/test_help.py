@@ -22,7 +22,7 @@ VERBS = {
     *("Check", "Clear", "Configure", "Copy", "Create", "Diagnose", "Disable", "Enable", "Import", "Install", "Join"),
     *("Leave", "List", "Open", "Pause", "Prefetch", "Print", "Publish", "Remove", "Resume", "Revoke", "Run", "Serve"),
     *("Add", "Restart", "Set", "Share", "Show", "Start", "Stop", "Accept", "Appoint", "Change", "Make", "Replace"),
-    *("Free", "Restore", "Turn"),
+    *("Admit", "Free", "Restore", "Turn"),
 }
 
 
