@@ -183,7 +183,7 @@ class Document:
     def needs_roll(self) -> bool:
         """Whether an administrator must write down the result of a merge, because older nodes derive another one."""
         rolls = self.rolls
-        if rolls.is_contested or rolls.has_diverged_signer or any(map(self._is_in_term, rolls.unseen)):
+        if rolls.is_contested or rolls.has_diverged_signer or any(map(self._is_in_term, rolls.uncovered)):
             return True
         common = {node for node, seat in rolls.common_seats().items() if seat.standing == Standing.MEMBER}
         admitted = {signed.body.claim.node for signed in self.admissions}

@@ -52,9 +52,9 @@ class Removal:
 class Rolls:
     """The result of the rolls of the `current` authorities and of `former` administrators.
 
-    `state` is a hash of the `heads`. `seats` has the keys that they list, and those that have `removals`. `unseen`
-    has the former administrators' rolls that no authority has seen, and `is_contested` says whether they remove or
-    revoke more than the heads do.
+    `state` is a hash of the `heads`. `seats` has the keys that they list, and those that have `removals`.
+    `uncovered` has the former administrators' rolls that no authority has seen, and `is_contested` says whether they
+    remove or revoke more than the heads do.
     """
 
     def __init__(self, team_id: str, current: Iterable[Signed[Roll]], former: Iterable[Signed[Roll]]) -> None:
@@ -63,18 +63,20 @@ class Rolls:
         self.former = self._latest(former)
         self._covered = {other for roll in self.current for other in roll.body.covers}
         self.heads = [roll for roll in self.current if roll.id not in self._covered]
-        self.unseen = [roll for roll in self.former if roll.id not in self._covered]
+        self.uncovered = [roll for roll in self.former if roll.id not in self._covered]
         self.state = hash_ids(roll.id for roll in self.heads)
 
         by_heads = {removal for roll in self.heads for removal in self._in_effect(roll)}
         removed = {removal.node for removal in by_heads}
-        by_former = {removal for roll in self.unseen for removal in self._in_effect(roll, known=removed)}
+        by_former = {removal for roll in self.uncovered for removal in self._in_effect(roll, known=removed)}
         self.removals: dict[str, list[Removal]] = {}
         for removal in sorted(by_heads | by_former):
             self.removals.setdefault(removal.node, []).append(removal)
 
         revoked_by_heads = {ticket for roll in self.heads for ticket in roll.body.revoked}
-        self.revoked = dict.fromkeys(ticket for roll in (*self.heads, *self.unseen) for ticket in roll.body.revoked)
+        self.revoked = dict.fromkeys(
+            ticket for roll in (*self.heads, *self.uncovered) for ticket in roll.body.revoked
+        )
         self.is_contested = not by_former <= by_heads or len(self.revoked) > len(revoked_by_heads)
 
         # A full roll may have forgotten a removal, so the other heads cannot add to it.

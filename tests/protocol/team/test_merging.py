@@ -92,7 +92,9 @@ def check_members(known, document):
                 is_lifted = any(known.is_endorsed(edit, removal) for edit in known.lifts(removal))
                 assert is_lifted or known.is_appointed_despite(removal), "a removal was undone"
             is_known = any(lasting <= other.ticket.past for other in known.of("join", subject=node))
-            assert is_listed or is_known or known.of("appoint", subject=node), "an unseen key stays after a removal"
+            assert is_listed or is_known or known.of("appoint", subject=node), (
+                "a key that a removal had not seen stays"
+            )
         elif not known.has_left(node):
             if all(any(known.is_valid(edit) for edit in known.lifts(removal)) for removal in own):
                 assert node in document.waiting, "a machine was expelled silently"
