@@ -15,7 +15,7 @@ changes nothing. Every choice is made by an order that is the same on all nodes.
 
 from __future__ import annotations
 
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from p2pmods.protocol.team.entries import (
@@ -273,24 +273,17 @@ class Document:
     def _void_admissions(self, admissions: Iterable[Signed[Admission]]) -> dict[str, Signed[Admission]]:
         """Return the latest admission of each key that has no valid one, unless the key was removed after it."""
         valid = {signed.body.claim.node for signed in self.admissions}
-        by_witness: dict[str, list[tuple[int, Signed[Admission]]]] = {}
+        candidates = []
         for signed in admissions:
             node, ticket = signed.body.claim.node, signed.invitation
             if ticket is not None and node not in valid and self._is_genuine(ticket):
                 removals = self.rolls.removals.get(node, ())
                 if all(removal.time < ticket.body.issued for removal in removals):
-                    by_witness.setdefault(signed.signer, []).append((ticket.body.issued, signed))
+                    # Anyone with an old ticket can sign admissions, so those of members come first.
+                    candidates.append(((signed.signer not in self.admitted, -ticket.body.issued, signed.id), signed))
         found: dict[str, Signed[Admission]] = {}
-        witnesses = [*self.seats, *self.rolls.listed_by_former()]
-        while witnesses:
-            signed_by_them = (item for node in witnesses for item in by_witness.pop(node, ()))
-            # A removed machine can sign any number of admissions, so those of members come first.
-            ordered = sorted(signed_by_them, key=lambda i: (i[1].signer not in self.admitted, -i[0], i[1].id))
-            witnesses = []
-            for _, signed in ordered:
-                if (node := signed.body.claim.node) not in found:
-                    found[node] = signed
-                    witnesses.append(node)
+        for _, signed in sorted(candidates, key=itemgetter(0)):
+            found.setdefault(signed.body.claim.node, signed)
         return found
 
     def _is_genuine(self, ticket: Signed[Invitation]) -> bool:

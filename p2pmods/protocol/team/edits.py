@@ -174,9 +174,8 @@ class Editor:
         removals: Collection[Removal] = (),
         tickets: Collection[bytes] = (),
         approved: Collection[str] = (),
-        inherited: Collection[Signed[Roll]] = (),
     ) -> Roll:
-        """Return a roll that replaces all known ones, and whatever this key's and the `inherited` rolls replace."""
+        """Return a roll that replaces all known ones, and whatever the heads and this key's rolls replace."""
         document, rolls = self.document, self.document.rolls
         gone = rolls.removals.keys() - document.members
         staying = {node: seat for node, seat in document.seats.items() if node not in gone}
@@ -193,7 +192,7 @@ class Editor:
 
         own = [roll for roll in rolls.current if roll.signer == self._node]
         known = [*(roll.id for roll in (*rolls.current, *rolls.former)), *lifted]
-        covers = dict.fromkeys(chain(known, *(roll.body.covers for roll in (*own, *inherited))))
+        covers = dict.fromkeys(chain(known, *(roll.body.covers for roll in (*own, *rolls.heads))))
         previous = max((roll.body.previous for roll in own), default=0)
         if len(covers) > MAX_ELEMENTS:  # The serial takes the place of the IDs that no longer fit.
             covers = dict.fromkeys(known)
@@ -235,8 +234,7 @@ class Editor:
         kept = [item.body for item in signed if item.signer == node and document.has_authority(item)]
         if document.addresses:
             kept.append(self._addresses(()))
-        roll = self._roll(inherited=[roll for roll in document.rolls.current if roll.signer == node])
-        return self._add_with_secret(secret, self._next_term(node), roll, *kept)
+        return self._add_with_secret(secret, self._next_term(node), self._roll(), *kept)
 
     def _next_term(self, node: str) -> Appointment:
         return Appointment(node, self.document.terms.get(node, 0) + 1)

@@ -111,7 +111,7 @@ class Policies:
         return f"\n# p2pmods edit {epoch}.{self.next_number(epoch)} replaces={replaces} merges={merges}"
 
     def _parts(self) -> list[str]:
-        return sorted({name for edit in self.applied for name in edit.parts} - self.replaced)
+        return sorted({name for edit in self.applied for name in edit.parts})
 
 
 def _split(names: str) -> tuple[str, ...]:

@@ -109,6 +109,15 @@ def rules(texts):
     return {rule for text in texts for rule in re.findall(r"rule\d+", text)}
 
 
+def replaced_by_merged(known):
+    """Return the events that a machine may treat as replaced, because of a merge of policies that it lacks."""
+    merges = known.of("merge")
+    merged = {event for merge in merges for event in merge.past if event.kind == "policy"} - known.events
+    replaced = {event for policy in merged for event in policy.past}
+    seen = (merge for merge in merges if any(merge in policy.past for policy in known.of("policy")))
+    return replaced.union(*(merge.past for merge in seen))
+
+
 def is_merged_with_a_doubted_policy(known, policy):
     """Return whether a machine may know a former administrator's policy only from its combination with `policy`."""
     merged = {event for merge in known.of("merge") if policy in merge.past for event in merge.past}
@@ -122,7 +131,7 @@ def check_policy(known, document):
         later = [other for other in policies if policy in other.past]
         if any(map(known.is_valid, later)):
             assert policy.subject not in applied or is_merged_with_a_doubted_policy(known, policy), "a rule stays"
-        elif not later:
+        elif not later and policy not in replaced_by_merged(known):
             assert policy.subject in applied, "a rule was dropped"
     assert document.policies.has_conflict == (len(applied) > 1), "a conflict is not reported"
 
@@ -151,7 +160,7 @@ class Machine:
 
     @property
     def summary(self):
-        return self.node, self.document.digest, any(map(self.document.names_secret, self.secrets)), self.knows
+        return self.document.digest, any(map(self.document.names_secret, self.secrets)), self.knows
 
 
 class Team:
@@ -198,7 +207,8 @@ class Team:
             return
         document = self.received(receiver.document, sender.node, sender.document)
         events = sender.knows
-        if sender.node not in receiver.document.members | document.members:
+        is_member = sender.node in receiver.document.members
+        if not is_member and sender.node not in receiver.document.merged(sender.document.entries.values()).members:
             events = self.believed(receiver.knows, sender.knows)
         receiver.secrets |= set(filter(sender.document.names_secret, sender.secrets))
         self.update(receiver, document, *events)
@@ -221,12 +231,14 @@ class Team:
         for event in told - doubted:
             if event.kind in LISTINGS:
                 doubted -= {earlier for earlier in event.past if earlier.kind in LISTINGS}
-            if event.kind in ("policy", "merge"):
+            if event.kind == "policy":
                 doubted -= {earlier for earlier in event.past if earlier.kind == "policy"}
             if event.kind == "dismiss":  # The root signs that administrator's policies again.
                 doubted -= {item for item in Knowledge(event.past).of("policy") if item.term.subject == event.subject}
         removed = {event.subject for event in doubted}  # The sender no longer has their admissions.
-        return told - doubted - {event for event in told if event.kind == "join" and event.subject in removed}
+        listed = {earlier for event in told - doubted if event.kind in LISTINGS for earlier in event.past}
+        lost = {event for event in told - listed if event.kind == "join" and event.subject in removed}
+        return told - doubted - lost
 
     def meet(self, one, other):
         for sender, receiver in ((one, other), (other, one), (one, other)):
@@ -305,7 +317,9 @@ class Team:
         with suppress(Refusal):
             check_claim(witness.document, IDS[key], claim, clock=self.now, now=self.now)
             if IDS[key] not in witness.document.admitted:
-                self.update(witness, self.editor(witness).admit(claim), Event("join", IDS[key], ticket=invite))
+                self.update(
+                    witness, self.editor(witness).admit(claim), Event("join", IDS[key], ticket=invite), invite
+                )
             self.machines.append(machine := Machine(key, witness.document, witness.knows))
             self.describe(machine, "arrive")
             self.meet(machine, witness)
@@ -353,7 +367,9 @@ class Team:
         for _ in range(12):
             count = len(met)
             for one, other in combinations(self.machines, 2):
-                if (pair := (one.summary, other.summary)) not in met and one.summary[1:] != other.summary[1:]:
+                if (
+                    pair := (id(one), id(other), one.summary, other.summary)
+                ) not in met and one.summary != other.summary:
                     met.add(pair)
                     self.meet(one, other)
             if len(met) == count:
@@ -393,7 +409,8 @@ def check_settled(team, machine, peers):
 
     holders = {other.node for other in team.machines if any(map(document.names_secret, other.secrets))}
     assert holders >= {other.node for other in peers}
-    assert holders.isdisjoint(document.rolls.removals.keys() - document.admins - document.members)
+    removed = {node for node in document.rolls.removals if not document.is_appointed(node)} - document.members
+    assert holders.isdisjoint(removed)
 
     older = OlderView(TEAM, entries)
     resigned = older.admins - document.admins  # For older nodes, only the recovery code ends a term.
