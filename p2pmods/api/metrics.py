@@ -120,8 +120,9 @@ class Metrics:
         unknown = GaugeMetricFamily(
             "p2pmods_policy_unknown", "Teams of which no policy applies, by reason", labels=["reason"]
         )
+        counts = self.unknown_policies()
         for reason in ("not_received", "damaged", "unsupported"):
-            unknown.add_metric([reason], self.unknown_policies()[reason])
+            unknown.add_metric([reason], counts[reason])
         yield unknown
         files = CounterMetricFamily("p2pmods_answered_files", "Files served to clients, by source", labels=["source"])
         size = CounterMetricFamily("p2pmods_answered_bytes", "Bytes served to clients, by source", labels=["source"])

@@ -69,6 +69,11 @@ def label(member: TeamMember | NonMember) -> str:
     return node_label(member["node_id"], {member["node_id"]: printable(member["name"] or "")})
 
 
+def teammates(report: TeamReport) -> list[TeamMember]:
+    """Return the members other than this machine."""
+    return [member for member in report["members"] if not (member["is_self"] or member["has_left"])]
+
+
 def labels(report: TeamReport) -> dict[str, str]:
     return {member["node_id"]: label(member) for member in report["members"]}
 
@@ -185,7 +190,7 @@ def _member_row(member: TeamMember) -> tuple[str, ...]:
 
 def print_last_contact(report: TeamReport) -> None:
     """Warn that an edit may lack the team's latest changes, if no teammate is online."""
-    others = [member for member in report["members"] if not (member["is_self"] or member["has_left"])]
+    others = teammates(report)
     if any(member["is_online"] for member in others) or not (others or report["invites"]):
         return
     seen = max((member["last_seen"] or 0 for member in others), default=0)
@@ -195,9 +200,7 @@ def print_last_contact(report: TeamReport) -> None:
 
 def print_delivery(what: str, told: Mapping[str, str | None], report: TeamReport, exclude: str = "") -> None:
     """Say which of the members in `report` have received a change, and which will get it later."""
-    others = [
-        item for item in report["members"] if not (item["is_self"] or item["has_left"] or item["node_id"] == exclude)
-    ]
+    others = [item for item in teammates(report) if item["node_id"] != exclude]
     # In a large team, the change reaches some of the online members through others.
     late = [
         item for item in others if told.get(item["node_id"], None if item["is_online"] else "offline") is not None

@@ -12,6 +12,7 @@ from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands import build_cache, setup, swarm
+from p2pmods.cli.commands.team import teammates
 from p2pmods.cli.team_plan import choose_team, current_teams
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.build_cache_switch import is_on
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.reports.team import TeamMember, TeamReport
+    from p2pmods.reports.team import TeamReport
 
 
 def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
@@ -36,7 +37,7 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
     flags = {"data": str(directory)}
     with leased_node(flags) as node:
         report = _latest_report(node, team)
-        if _is_last_administrator(report) and _others(report):
+        if _is_last_administrator(report) and teammates(report):
             raise UserError(
                 f"cannot leave team {team.name}: this machine is its last administrator", hint=_appoint_hint(report)
             )
@@ -97,13 +98,9 @@ def _latest_report(node: RunningNode, team: PrivateSwarm) -> TeamReport:
     return report
 
 
-def _others(report: TeamReport) -> list[TeamMember]:
-    return [member for member in report["members"] if not (member["is_self"] or member["has_left"])]
-
-
 def _is_last_administrator(report: TeamReport) -> bool:
     is_admin = any(member["is_self"] and member["role"] == "administrator" for member in report["members"])
-    return is_admin and not any(member["role"] == "administrator" for member in _others(report))
+    return is_admin and not any(member["role"] == "administrator" for member in teammates(report))
 
 
 def _appoint_hint(report: TeamReport) -> str:
@@ -112,6 +109,6 @@ def _appoint_hint(report: TeamReport) -> str:
 
 
 def _warn_if_unheard(report: TeamReport) -> None:
-    if (others := _others(report)) and not any(member["is_online"] for member in others):
+    if (others := teammates(report)) and not any(member["is_online"] for member in others):
         echo(f"warning: no teammate was online, so team {report['name']} may still list this machine")
         echo(f"hint: ask {'an administrator' if report['id'] else 'a teammate'} to remove it")

@@ -139,7 +139,7 @@ class Editor:
         return self._add_with_secret(secret, self._roll(removals=removals, tickets=tickets))
 
     def approve(self, nodes: Collection[str], secret: bytes) -> Document:
-        """Make members of keys that wait or were removed, void the open tickets, and change the secret."""
+        """Make members of keys that wait or were removed, and void the open tickets. `secret` may stay the same."""
         return self._add_with_secret(secret, self._roll(approved=nodes))
 
     def settle(self, secret: bytes) -> Document:
