@@ -17,6 +17,7 @@ from p2pmods.protocol.team.entries import (
     MAX_TEAM_ADDRESSES,
     Addresses,
     Policy,
+    Resignation,
     Roll,
     Seat,
     Standing,
@@ -323,3 +324,25 @@ def test_older_administrator_replaces_only_the_policies_that_it_has_seen():
     assert (merged.policies.has_conflict, merged.policies.needs_merge) == (True, False)
     copied = merged.policies.latest.signed.body.text  # An older release prints the last line too.
     assert [item.text for item in older_policy(merged, BOB, copied).policies.applied] == [copied]
+
+
+def test_second_resignation_is_accepted_only_from_a_member():
+    document = edit(office(BOB)[0], ROOT).appoint(IDS[BOB])
+    left = edit(edit(document, ANN).resign(), ANN).describe_self("ann", "", b"", has_left=True)
+    empty = list(edit(document, ANN)._add(Resignation(b"")).entries.values())
+    assert left.received(IDS[ANN], empty) is left
+    assert left.received(IDS[BOB], empty).secret is None
+
+
+def test_waiting_keys_are_limited_and_those_that_members_admitted_come_first(monkeypatch):
+    monkeypatch.setattr("p2pmods.protocol.team.document.MAX_WAITING", 3)
+    before, ticket = office(BOB, EVE)
+    after = edit(before, ANN, NOW + 9).remove([IDS[EVE]], [], secret(1))
+    fakes = [admit(before, EVE, ticket, key) for key in KEYS[10:30]]
+    merged = union(after, admit(before, BOB, ticket, CY), *fakes)
+    assert (len(merged.waiting), IDS[CY] in merged.waiting) == (3, True)
+
+
+def test_admissions_between_two_rolls_are_limited(monkeypatch):
+    monkeypatch.setattr("p2pmods.protocol.team.document.MAX_ADMISSIONS", 2)
+    assert len(office(BOB, CY, EVE)[0].admissions) == 2
