@@ -26,7 +26,9 @@ from p2pmods.protocol.team.entries import (
     open_entry,
 )
 from p2pmods.protocol.team.messages import NOT_READY, REJECTED
+from p2pmods.protocol.team.policies import MAX_POLICIES_PER_ADMIN
 from p2pmods.protocol.team.redemption import Refusal, check_claim, open_ticket
+from p2pmods.protocol.team.rolls import MAX_ROLLS_PER_ADMIN
 from p2pmods.protocol.wire.codec import MAX_ELEMENTS, evolve
 
 NOW, DAY = 1_800_000_000, 86400
@@ -346,3 +348,22 @@ def test_waiting_keys_are_limited_and_those_that_members_admitted_come_first(mon
 def test_admissions_between_two_rolls_are_limited(monkeypatch):
     monkeypatch.setattr("p2pmods.protocol.team.document.MAX_ADMISSIONS", 2)
     assert len(office(BOB, CY, EVE)[0].admissions) == 2
+
+
+def test_stale_roll_does_not_bring_back_a_key_whose_removal_a_full_roll_has_forgotten(monkeypatch):
+    for module in ("edits", "rolls"):
+        monkeypatch.setattr(f"p2pmods.protocol.team.{module}.MAX_ELEMENTS", 4)
+    before = edit(office(BOB, EVE)[0], ROOT).appoint(IDS[BOB])
+    full = edit(before, ANN).remove([IDS[EVE]], [], secret(1))
+    full = edit(full, ANN, NOW + 9).remove([IDS[key] for key in KEYS[10:12]], [], secret(2))
+    assert full.standing(IDS[EVE]) is None
+    assert IDS[EVE] not in union(full, edit(before, BOB).remove([], [], secret(3))).members
+
+
+def test_concurrent_edits_of_one_administrator_are_limited():
+    before, _ = office()
+    edits = [edit(before, ANN).remove([], [bytes([i]) * 8], secret(i)) for i in range(MAX_ROLLS_PER_ADMIN + 1)]
+    assert len(union(*edits).rolls.heads) == MAX_ROLLS_PER_ADMIN
+    before = edit(before, ANN).set_policy("", "")
+    edits = [edit(before, ANN).set_policy(f"# {i}", "") for i in range(MAX_POLICIES_PER_ADMIN + 1)]
+    assert len(union(*edits).policies.kept) == MAX_POLICIES_PER_ADMIN
