@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import os
+import json
 import re
 import secrets
 import stat
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import UserError
 from p2pmods.suggested_commands import suggest
+from p2pmods.system.files import copy_access, edit_lock, write_atomic
 from p2pmods.system.state_files import DamagedFile, Invalid, read_json
 
 if TYPE_CHECKING:
@@ -87,11 +87,9 @@ def editing_tokens(file: Path, on_backup: Callable[[Path], None] | None = None) 
     With `on_backup`, a damaged file is backed up and has no tokens. Its intact entries do not count, because the
     damage may be an attempt to revoke one, such as a comment around it.
     """
-    import filelock
-
     target = file.resolve()  # Replacing a symbolic link would leave the tokens in its target valid.
     try:
-        with filelock.FileLock(f"{target}.lock", timeout=LOCK_TIMEOUT, mode=0o600):
+        with edit_lock(target, LOCK_TIMEOUT):
             try:
                 tokens = read_tokens(target)
             except DamagedFile as damage:
@@ -110,11 +108,10 @@ def editing_tokens(file: Path, on_backup: Callable[[Path], None] | None = None) 
 
 def _save(file: Path, tokens: list[Token]) -> None:
     """Replace the file. It keeps its owner and mode, so that the node can still read it after `sudo`."""
-    before = file.stat() if file.is_file() else None
-    write_private_json(file, {"tokens": [asdict(token) for token in tokens]})
-    if hasattr(os, "chown"):
-        owner = before or file.parent.stat()
-        with contextlib.suppress(PermissionError):
-            os.chown(file, owner.st_uid, owner.st_gid)
-    if before is not None:
-        file.chmod(stat.S_IMODE(before.st_mode) | stat.S_IRUSR)
+
+    def keep_access(descriptor: int) -> None:
+        if file.is_file():
+            copy_access(file, descriptor, stat.S_IMODE(file.stat().st_mode) | stat.S_IRUSR)
+
+    content = json.dumps({"tokens": [asdict(token) for token in tokens]}, indent=1)
+    write_atomic(file, content.encode(), finish=keep_access)

@@ -13,7 +13,7 @@ import re
 import stat
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
@@ -232,19 +232,75 @@ def sync_directory(path: Path) -> None:
             os.close(descriptor)
 
 
-def write_atomic(path: Path, data: bytes, *, scratch: Path | None = None, is_synced: bool = True) -> None:
+def other_owner(directory: Path) -> tuple[int, int] | None:
+    """Return the user and group IDs of `directory` if this process is root and another user owns it."""
+    if sys.platform != "win32" and os.geteuid() == 0:
+        with suppress(OSError):
+            if (status := directory.stat()).st_uid != 0:
+                return status.st_uid, status.st_gid
+    return None
+
+
+def hand_over(file: Path | int, directory: Path) -> None:
+    """Give a file that root has created, or its descriptor, to the owner of `directory`. Links are not followed."""
+    if sys.platform != "win32" and (owner := other_owner(directory)):
+        with suppress(PermissionError):  # The file system has no owners, or does not trust root.
+            os.chown(file, *owner, follow_symlinks=isinstance(file, int))
+
+
+def copy_access(source: Path, descriptor: int, mode: int) -> None:
+    """Give a new file `mode` and, if permitted, the owner, group and ACL of `source`. Raises OSError."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # The file system may not have extended attributes.
+            for name in os.listxattr(source):
+                with suppress(PermissionError):
+                    os.setxattr(descriptor, name, os.getxattr(source, name))
+    if sys.platform != "win32":
+        status = source.stat()
+        with suppress(PermissionError):  # Only root may name another user, or a group that it is not in.
+            os.fchown(descriptor, status.st_uid, status.st_gid)
+        os.fchmod(descriptor, mode)
+
+
+@contextmanager
+def edit_lock(path: Path, timeout: float) -> Iterator[None]:
+    """Keep other commands from editing `path`, with a lock file that exists only meanwhile. Raises OSError."""
+    import filelock
+
+    lock = path.with_name(f"{path.name}.lock")
+    with filelock.FileLock(lock, timeout=timeout, mode=0o600):
+        try:
+            hand_over(lock, lock.parent)
+            yield
+        finally:
+            with suppress(OSError):
+                lock.unlink()  # A waiting process notices this, and locks a new file.
+
+
+def write_atomic(
+    path: Path,
+    data: bytes,
+    *,
+    scratch: Path | None = None,
+    is_synced: bool = True,
+    finish: Callable[[int], None] | None = None,
+) -> None:
     """Atomically replace `path` with `data`, readable only by its owner. Raises OSError.
 
     The temporary file is created in the directory `scratch`, or else next to `path`. Pass `is_synced=False` for a
-    file that can be regenerated.
+    file that can be regenerated. `finish` gets the descriptor just before the file takes the place of `path`. A file
+    that root writes belongs to the owner of its directory.
     """
     temporary = (scratch or path.parent) / f".{path.name[:100]}.{os.urandom(8).hex()}"
     descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         try:
+            hand_over(descriptor, path.parent)
             pwrite(descriptor, 0, data)
             if is_synced:
                 sync(descriptor)
+            if finish is not None:
+                finish(descriptor)
         finally:
             os.close(descriptor)
         rename(temporary, path)

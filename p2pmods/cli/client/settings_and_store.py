@@ -8,10 +8,13 @@ from contextvars import ContextVar
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import UserError
 from p2pmods.store.limits import StoreLimits
 from p2pmods.suggested_commands import set_node_selector, suggest
+from p2pmods.system.files import other_owner
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -79,7 +82,8 @@ def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
     """Return the data directory for the settings in `flags`, and make later hints refer to its node.
 
     Every command starts here, so this also decides whether it tolerates broken files, and runs the version check if
-    one is pending (see `version_check_pending`).
+    one is pending (see `version_check_pending`). Under `sudo`, the command's new files go to the directory's
+    owner when it ends.
     """
     from p2pmods.cli.broken_files import tolerate_broken_files
     from p2pmods.config.sources import find_data_directory
@@ -87,6 +91,10 @@ def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
     is_checking = tolerate_broken_files()
     data = find_data_directory({"data": flags.get("data")}, os.environ)
     point_hints_at(data)
+    if other_owner(data) and (context := click.get_current_context(silent=True)):
+        from p2pmods.store.datadir.lifecycle import handing_over
+
+        context.find_root().with_resource(handing_over(data))
     if is_checking:
         _check_tokens(flags)
     if version_check_pending.get():

@@ -10,7 +10,7 @@ import re
 import shutil
 import stat
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
@@ -20,8 +20,10 @@ from p2pmods.errors import StoreError, StoreInUse, UserError, printable
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.suggested_commands import command_line
+from p2pmods.system.files import hand_over
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 
@@ -126,8 +128,8 @@ _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows do
 # Names that p2pmods creates in the data directory. docs/reference/interfaces.md describes each.
 _KNOWN_NAMES: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|rosters|swarms|tmp|lock"
-    r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16})?|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid"
-    r"|service\.(log|starts)|replicate\.hinted"
+    r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16}|\.lock)?|\.?identity\.key(\.[0-9a-f]{16})?"
+    r"|lock\.pid|service\.(log|starts)|replicate\.hinted"
     r"|\.?(build-cache|go-private|names|node|off|private|projects|publish|seed|service|setup|swarms|used)\.json"
     r"(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
@@ -169,6 +171,29 @@ def prepare(layout: Layout) -> None:
     except OSError as error:
         hint = "\nhint: fix the problem, or choose another directory with `--data`"
         raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{hint}") from error
+
+
+@contextmanager
+def handing_over(data: Path) -> Iterator[None]:
+    """Give the owner of `data` whatever root creates there during the block, as in a command run with `sudo`."""
+    before = set(significant_names(data))
+    try:
+        yield
+    finally:
+        with suppress(FileNotFoundError):  # The command may have deleted the directory.
+            for name in filter(_KNOWN_NAMES.fullmatch, set(significant_names(data)) - before):
+                _hand_over_tree(data / name, data)
+
+
+def _hand_over_tree(path: Path, data: Path) -> None:
+    """Hand over a directory after its contents, because its new owner could replace them with links."""
+    with suppress(FileNotFoundError):
+        status = path.lstat()
+        is_directory = stat.S_ISDIR(status.st_mode)
+        if status.st_uid == 0 and (is_directory or status.st_nlink == 1):  # A hard link may lead to any file.
+            for child in path.iterdir() if is_directory else ():
+                _hand_over_tree(child, data)
+            hand_over(path, data)
 
 
 def significant_names(directory: Path) -> list[str]:
