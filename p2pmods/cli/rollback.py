@@ -13,7 +13,6 @@ from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import P2pmodsError, describe_error, printable_problem
 from p2pmods.problems import HINT
-from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading, write_atomic
 
 if TYPE_CHECKING:
@@ -41,7 +40,7 @@ class Rollback:
         self.failures = [] if kind is None else self.run()
         with suppress(OSError):  # The terminal may be gone.
             for failure in self.failures:
-                warn(f"{failure}{HINT}run this command again, or remove everything with `{suggest('uninstall')}`")
+                warn(f"{failure}{HINT}fix the cause, then run this command again")
 
     def add(self, description: str, action: Callable[[], object]) -> None:
         """Register an action. `description` completes "failed to …"."""

@@ -9,15 +9,14 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.service.log_file import LOG_FILE, read_log
 from p2pmods.cli.service.managers import NAME, Systemd, manager_of
 from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
+from p2pmods.cli.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.terminal.output import echo, echo_err
 from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import suggest
+from p2pmods.suggested_commands import command_line, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -32,7 +31,7 @@ def show(data: Path | None, *, lines: int, follow: bool) -> int:
     """Print the last `lines` lines of the log and, with `follow`, later ones too. Return the exit status."""
     directory = data_directory(data)
     log, settings = directory / LOG_FILE, settings_for(directory)
-    if settings is None and (node := read_node_file(directory)) and (unit := find_systemd_unit(node.pid)):
+    if settings is None and (unit := unit_of(directory)):
         return _show_journal(f"--{'user-' * unit.is_user_unit}unit={unit.name}", lines, follow=follow)
     if not log.exists():
         if settings is None:
@@ -87,7 +86,19 @@ def readable(line: str) -> str:
 
 
 def _show_journal(selector: str, lines: int, *, follow: bool) -> int:
+    options = [f"--lines={lines}", *["--follow"] * follow]
     try:
-        return subprocess.call(["journalctl", selector, "--no-pager", f"--lines={lines}", *["--follow"] * follow])
+        if selector.startswith("--unit=") and not _is_journal_readable():
+            raise UserError(
+                "cannot read the log: it is in the system journal, which this user may not read",
+                hint=f"run `{command_line('sudo', 'journalctl', selector, *options)}`",
+            )
+        return subprocess.call(["journalctl", selector, "--no-pager", *options])
     except FileNotFoundError as error:
         raise UserError("cannot read the log: journalctl was not found") from error
+
+
+def _is_journal_readable() -> bool:
+    """Return whether this user may read the system journal. Without `--system`, a user's own journal would do."""
+    probe = ["journalctl", "--system", "--quiet", "--lines=1"]
+    return subprocess.run(probe, capture_output=True, check=False).returncode == 0

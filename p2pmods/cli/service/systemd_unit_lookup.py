@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
+from p2pmods.config.data_directory import read_node_json
 from p2pmods.errors import UserError, printable
+from p2pmods.system.files import read_regular
 from p2pmods.system.onefile import launcher_pid
+
+SYSTEM_UNITS: Final = Path("/etc/systemd/system")
+MAX_UNIT_SIZE: Final = 64 << 10  # bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +33,10 @@ class SystemdUnit:
     @property
     def is_user_unit(self) -> bool:
         return self.control.endswith("--user")
+
+    def command(self, action: str) -> str:
+        """Return the command that a user types for an action such as `restart`."""
+        return f"{'' if self.is_user_unit else 'sudo '}{self.control} {action} {printable(self.name)}"
 
     @property
     def restarts(self) -> bool:
@@ -48,8 +60,21 @@ def restart_unit(unit: SystemdUnit) -> None:
     if result.returncode:
         raise UserError(
             f"cannot restart {printable(unit.name)}: {printable(result.stderr.strip(), 500)}\n"
-            f"hint: run `{'' if unit.is_user_unit else 'sudo '}{unit.control} restart {printable(unit.name)}`"
+            f"hint: run `{unit.command('restart')}`"
         )
+
+
+def unit_of(data: Path) -> SystemdUnit | None:
+    """Return the service that runs the node of `data` or, failing that, a system unit whose file names `data`."""
+    with suppress(UserError):
+        if (pid := read_node_json(data, lambda fields: int(fields["pid"]))) and (unit := find_systemd_unit(pid)):
+            return unit
+    setting = re.compile(rf"""(?m)^[^#;\n]*(P2PMODS_DATA=|--data[= ])["']?{re.escape(str(data))}/?(["'\s]|$)""")
+    for file in sorted(SYSTEM_UNITS.glob("*.service")):
+        with suppress(OSError):
+            if setting.search(read_regular(file, MAX_UNIT_SIZE).decode("utf-8", "replace")):
+                return SystemdUnit(file.name, "systemctl", "")
+    return None
 
 
 def find_systemd_unit(pid: int, proc: Path = Path("/proc")) -> SystemdUnit | None:
