@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.client.version_check import restart_hint
-from p2pmods.cli.commands.service import restart_other_unit
 from p2pmods.cli.config_file import ConfigFile
 from p2pmods.cli.go.editor import apply, read_state
 from p2pmods.cli.go.goprivate import team_paths
@@ -26,16 +26,17 @@ from p2pmods.cli.service.lifecycle import (
     restart_service,
     restore_service,
     wait_and_find_node,
+    wait_for_node,
 )
-from p2pmods.cli.service.settings import settings_file, settings_for, write_settings
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
+from p2pmods.cli.service.settings import ServiceSettings, settings_file, settings_for, write_settings
+from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit, find_systemd_unit, restart_unit
 from p2pmods.cli.terminal.output import echo, echo_err, print_messages
 from p2pmods.config.broken_files import Tolerance, tolerance
 from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import RawValue, contains_secret, did_you_mean, parse_raw_value
-from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.suggested_commands import suggest
 
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.cli.service.settings import ServiceSettings
     from p2pmods.config import Config
 
 _IN_GOPROXY: Final = ("listen", "api_token")  # The settings that are part of the node's URL.
@@ -59,14 +59,20 @@ def change_setting(key: str, text: str | None, data: Path | None) -> None:
         tolerance.reset(token)
     _check_key(key, file, is_removal=text is None)
     value = None if text is None else _toml_value(key, text)
+    with file.locked():  # This covers the restart too, which must not fail because of another command's value.
+        _change(directory, file, key, value)
+
+
+def _change(directory: Path, file: ConfigFile, key: str, value: object) -> None:
     node, service = wait_and_find_node(directory), settings_for(directory)
     is_saved = service is not None and key in service.all_flags
-    is_changed = is_saved or file.values.get(key) != value
+    is_edited = file.values().get(key) != value
+    is_changed = is_saved or is_edited
     notes: list[str] = []
     rollback, restart = Rollback(), Rollback()
     try:
         with restart, rollback:  # After a failure, the old node starts only once its files are restored.
-            if file.values.get(key) != value:
+            if is_edited:
                 rollback.add(f"restore {file.path}", file.restore)
                 file.save(key, value, is_secret=value is not None and contains_secret(key, value))
             if is_saved:
@@ -97,7 +103,7 @@ def _check_key(key: str, file: ConfigFile, *, is_removal: bool) -> None:
             "cannot change the data directory with this command",
             hint=f"run `{suggest('off')}`, move the directory, set P2PMODS_DATA to it, and set up again",
         )
-    if key not in BY_KEY and not (is_removal and key in file.values):
+    if key not in BY_KEY and not (is_removal and key in file.values()):
         raise UsageError(
             f"unknown setting {printable(key)}{did_you_mean(key, list(BY_KEY))}",
             hint=f"list the settings with `{suggest('config')}`",
@@ -152,12 +158,28 @@ def _apply(data: Path, key: str, node: RunningNode | None, restart: Rollback, *,
             origin = printable(override["origin"])
             return [f"warning: the running node's {origin} overrides this value\nhint: start the node without it"]
         if unit is not None:
-            restart.add("restart the node", partial(restart_unit, unit))
-            return [f"Restarted the node. It is running at {restart_other_unit(node, data).api}."]
+            return [_restart_unit(unit, node, data, restart)]
     if service is None:
         return [f"warning: the node runs in the foreground, so it keeps the old value\n{_hint(data)}"]
     restart.add("restart the node", partial(_restore_node, service, was_running=node is not None))
     return [f"{'Restarted' if node else 'Started'} the node. It is running at {restart_service(service).api}."]
+
+
+def _restart_unit(unit: SystemdUnit, node: RunningNode, data: Path, restart: Rollback) -> str:
+    """Restart a unit that p2pmods did not install. A refusal is only a warning, because the value is not at fault."""
+
+    def is_untouched() -> bool:
+        return (current := find_node(data)) is not None and current.token == node.token
+
+    restart.add("restart the node", lambda: None if is_untouched() else restart_unit(unit))
+    try:
+        restart_unit(unit)
+    except UserError as error:
+        if not is_untouched():
+            raise
+        cause, advice, _ = problem_of(error)
+        return f"warning: the node keeps the old value until it restarts ({cause})\nhint: {advice}"
+    return f"Restarted the node. It is running at {wait_for_node(ServiceSettings({'data': str(data)}, {})).api}."
 
 
 def _hint(data: Path) -> str:

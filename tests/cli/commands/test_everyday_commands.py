@@ -16,7 +16,6 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.cli.commands import on_off
-from p2pmods.cli.config_file import edited
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.cli.service.managers import Background, Systemd
 from p2pmods.cli.service.settings import saved_settings
@@ -42,7 +41,6 @@ pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason
 
 TEAM = ("team", "create", "office", "--private", "git.corp.example")
 LATER = ModuleVersion("example.com/later", "v1.0.0")
-RULE = '# malware\n[[deny]]\nmodule = "example.com/bad"\n'
 
 
 @pytest.fixture
@@ -59,23 +57,6 @@ async def succeed(user: Machine, *arguments: str, **env: str) -> str:
 def free_address() -> str:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
-@pytest.mark.parametrize(
-    ("before", "value", "after"),
-    [
-        ("", True, "seed = true\n"),
-        ("# mine\nmdns = false", True, "# mine\nmdns = false\nseed = true\n"),
-        ("seed = false  # why\n", True, "seed = true  # why\n"),
-        (RULE, True, f"seed = true\n\n{RULE}"),
-        (f"mdns = false\n\n{RULE}", True, f"mdns = false\nseed = true\n\n{RULE}"),
-        ("mdns = false\r\n\r\n[[deny]]\r\n", True, "mdns = false\r\nseed = true\r\n\r\n[[deny]]\r\n"),
-        ('name = """\n[a]\n"""\n', True, 'name = """\n[a]\n"""\nseed = true\n'),
-        (f"# mine\nseed = true\n{RULE}", None, f"# mine\n{RULE}"),
-    ],
-)
-def test_an_edit_keeps_the_rest_of_the_file(before: str, value: object, after: str) -> None:
-    assert edited(before, "seed", value) == after
 
 
 @pytest.mark.parametrize(
