@@ -272,9 +272,9 @@ class Config:
         default=False,
         option=Flag("--docker", "", "Serve public modules to Docker containers on Linux.", "off"),
         unset="`false`",
-        meaning="If true, the node also serves the containers on Docker's default bridge on Linux, at the address of "
-        "`docker0` and the port of `listen`. Without a token, they get only public modules. They never reach the "
-        "dashboard or the control API.",
+        meaning="If true, the node also serves the containers on Docker's bridge networks on Linux, at the address "
+        "of `docker0` or their own gateway and the port of `listen`. Without a token, they get only public modules "
+        "there, and never the dashboard or the control API.",
     )
     tls_cert: Path | None = setting(
         values.parse_path_or_off,

@@ -151,10 +151,10 @@ class Server:
                     listener.close()
                 self._stop()
 
-    async def serve_also(self, listener: socket.socket, is_client: Callable[[str], bool]) -> None:
+    async def serve_also(self, listener: socket.socket, is_client: Callable[[socket.socket, str], bool]) -> None:
         """Accept connections from one more listener until canceled, and then close it. `run` must be running.
 
-        A connection is closed at once unless `is_client` accepts its IP address.
+        A connection is closed at once unless `is_client` accepts it and its IP address.
         """
         assert self._connection_tasks is not None
         with listener:
@@ -234,12 +234,15 @@ class Server:
             await trio.sleep(self._limits.check_interval)
 
     async def _accept(
-        self, listener: socket.socket, nursery: Tasks, is_client: Callable[[str], bool] = lambda _host: True
+        self,
+        listener: socket.socket,
+        nursery: Tasks,
+        is_client: Callable[[socket.socket, str], bool] = lambda _sock, _host: True,
     ) -> None:
         accept = partial(
             accept_from,
             listener,
-            lambda sock, host: self._on_connection(nursery, sock, host) if is_client(host) else sock.close(),
+            lambda sock, host: self._on_connection(nursery, sock, host) if is_client(sock, host) else sock.close(),
             free_resources=self._evict_idle_connection,
             retry_delay=self._limits.accept_retry_delay,
         )

@@ -111,7 +111,7 @@ def build_api(
     if config.docker:
         limits = open_files.server_limits(docker_files)
         servers["docker"] = _build_server(core, upstream, build_app(Listener.DOCKER), None, access_log, limits)
-        docker = DockerListener(servers["docker"][0], config, context.port)
+        docker = DockerListener(servers["docker"][0], config, context.port, context.bridge_sockets)
     metrics = Metrics(
         commands=control.commands,
         servers=servers,

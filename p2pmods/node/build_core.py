@@ -23,7 +23,8 @@ from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.trust.manifest import Signers
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    import socket
+    from collections.abc import Mapping, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
@@ -44,6 +45,7 @@ class NodeContext:
     host: str  # the IP address to which the HTTP server is bound
     port: int
     is_temporary: bool = False  # whether the node stops with the command that started it
+    bridge_sockets: Sequence[socket.socket] = ()  # those that a service manager opened for Docker containers
     # The bearer token of the control API. Commands read it from node.json.
     control_token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
     started_at: float = field(default_factory=time.monotonic)

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.httpd.listening import adopt, listen, listener_url
+from p2pmods.concurrency.supervision import open_tasks, supervised
+from p2pmods.httpd.listening import accept_from, adopt, listen, listener_url
 from p2pmods.httpd.server import shield
 from p2pmods.node.assembly import build_node, serve
 from p2pmods.node.build_core import NodeContext
@@ -33,6 +33,7 @@ async def run_node(
     environ: Mapping[str, str] | None = None,
     limits: NodeLimits | None = None,
     inherited: Sequence[socket.socket] = (),
+    bridge_sockets: Sequence[socket.socket] = (),
     is_temporary: bool = False,
     task_status: trio.TaskStatus[Node] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -42,7 +43,8 @@ async def run_node(
     CannotListen or UserError, with a message that tells the user what to do.
 
     `inherited` are listening sockets from a service manager, which stay open. The node serves them, and also the
-    `listen` address if that has another port. `is_temporary` means that the node will stop with one command.
+    `listen` address if that has another port. `bridge_sockets` are the manager's sockets for Docker containers.
+    `is_temporary` means that the node will stop with one command.
     """
     environ = os.environ if environ is None else environ
     limits = limits or NodeLimits()
@@ -55,8 +57,11 @@ async def run_node(
             is_covered = bool(inherited) and config.listen.port in (0, *ports)
             listeners = [] if is_covered else await listen(config.listen.host, config.listen.port)
             listeners += adopt(inherited)
-            for listener in listeners:
+            bridge_sockets = adopt(bridge_sockets)
+            for listener in (*listeners, *bridge_sockets):
                 cleanup.enter_context(listener)
+            for listener in () if config.docker else bridge_sockets:
+                background.start_soon(supervised, "unused Docker socket", _close_connections, listener)
             host, port = listeners[0].getsockname()[:2]
             context = NodeContext(
                 config=config,
@@ -68,12 +73,18 @@ async def run_node(
                 host=host,
                 port=port,
                 is_temporary=is_temporary,
+                bridge_sockets=bridge_sockets,
             )
             parts = build_node(context, cleanup)
             # A service manager keeps new connections waiting for the next node, which is better than serving them.
             is_server = config.seed or config.tls_cert is not None or not config.listen.is_loopback
             parts.api.server.announces_drain = is_server and not inherited
             await serve(parts, listeners, task_status)
+
+
+async def _close_connections(listener: socket.socket) -> None:
+    """Turn away the clients of a socket that the service manager still has after `docker` was turned off."""
+    await accept_from(listener, lambda sock, _host: sock.close(), free_resources=lambda: None, retry_delay=1.0)
 
 
 @asynccontextmanager

@@ -1,6 +1,6 @@
 """Code that differs between operating systems or ways of installing p2pmods.
 
 Open `files.py` first: it gives file operations the same behavior everywhere. `programs.py` finds and starts programs
-safely, `linux.py` has the kernel's change notifications, `macos.py` detects macOS's local network restriction, and
-`onefile.py` supports the standalone binary.
+safely, `linux.py` has the kernel's change notifications, `linux_links.py` lists its network interfaces, `macos.py`
+detects macOS's local network restriction, and `onefile.py` supports the standalone binary.
 """

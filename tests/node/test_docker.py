@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import socket
 import sys
 from ipaddress import IPv4Interface
@@ -10,12 +12,14 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 
+from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config import docker, load_config
 from p2pmods.config.docker import Bridge, docker_build_hint
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.node import docker_listener
 from tests.api.test_named_tokens import API_TOKEN, CORP, SECRET, SERVER, bearer, create
+from tests.cli.runner import p2pmods_in_process
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -25,11 +29,11 @@ BRIDGE = Bridge(IPv4Interface("127.17.0.1/16"), 1)
 
 
 @pytest.fixture(autouse=True)
-def bridges(monkeypatch):
+def bridges(monkeypatch, tmp_path):
     """The bridge that exists, as the last item of a list."""
     found = [BRIDGE]
-    monkeypatch.setattr(docker, "read_bridge", lambda: found[-1])
-    monkeypatch.setattr(docker_listener, "BRIDGE_NAME", "lo")
+    monkeypatch.setattr(docker, "read_bridges", lambda: list(filter(None, found[-1:])))
+    monkeypatch.setattr(docker, "UFW_DIRECTORY", tmp_path / "ufw")
     monkeypatch.setattr(docker_listener, "RETRY_DELAY", 0.02)
     monkeypatch.setattr(network_watch, "POLL_INTERVAL", 0.02)
     monkeypatch.setattr(network_watch, "EVENT_TIMEOUT", 0.02)
@@ -102,7 +106,7 @@ async def test_the_node_follows_the_bridge_and_status_says_so(world, bridges):
         await wait_until(lambda: is_reported("url", BRIDGE.host))
         assert f"--build-arg GOPROXY=http://{BRIDGE.host}:{port} " in await shown()
         assert "closed" not in await shown()
-        bridges.append(Bridge(IPv4Interface("127.19.0.1/16"), 2))
+        bridges.append(Bridge(IPv4Interface("127.19.0.1/16"), 1))
         await wait_until(lambda: is_reported("url", "127.19.0.1"))
         async with container(f"http://127.19.0.1:{port}", "127.19.0.2") as http:
             assert (await http.get(zip_of(WIDGET))).status_code == 200
@@ -118,3 +122,61 @@ def test_the_hint_has_the_flag_or_the_reason_why_there_is_none(tmp_path, bridges
     assert "already uses the port" in hint(listen="0.0.0.0:3070", allow_remote=True, api_token=API_TOKEN)
     bridges.append(None)
     assert "no Docker bridge" in hint()
+
+
+def write_ufw(name, text, *, modified_at=1):
+    docker.UFW_DIRECTORY.mkdir(exist_ok=True)
+    (docker.UFW_DIRECTORY / name).write_text(text)
+    os.utime(docker.UFW_DIRECTORY / name, (modified_at, modified_at))
+
+
+def docker_config(data):
+    return load_config({"data": str(data), "docker": True}, {}, lambda: None)
+
+
+def test_behind_ufw_the_hint_has_a_recipe_that_works_and_says_what_it_allows(tmp_path):
+    write_ufw("ufw.conf", "# ENABLED=yes\nENABLED=no\n")
+    assert "--network host" not in docker_build_hint(docker_config(tmp_path))
+    write_ufw("ufw.conf", "ENABLED=yes\n")
+    hint = docker_build_hint(docker_config(tmp_path))
+    assert "`docker build --network host --build-arg GOPROXY=http://127.17.0.1:3070 .`" in hint
+    assert "private modules" in hint
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_doctor_names_the_ufw_rules(tmp_path, is_readable):
+    if is_readable:
+        write_ufw("ufw.conf", 'ENABLED="yes"\n')
+    else:
+        (docker.UFW_DIRECTORY / "ufw.conf").mkdir(parents=True)
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "config.toml").write_text('docker = true\nlisten = "127.0.0.1:3099"\n')
+    done = p2pmods_in_process("doctor", "--json", "--data", str(tmp_path / "data"))
+    (check,) = (check for check in json.loads(done.out)["checks"] if check["name"] == "containers")
+    assert (done.status, check["severity"]) == (1, "failed")
+    for name in ("docker0", "br-+"):
+        assert f"sudo ufw allow in on {name} to any port 3099 proto tcp" in check["cure"]
+
+
+async def test_only_a_container_that_connected_under_the_current_rules_shows_that_ufw_allows_it(world, monkeypatch):
+    def check(port):
+        (finding,) = check_docker_firewall(docker_config(node.node.config.data), port)
+        return finding
+
+    async with world.node(docker=True) as node:
+        url, port = (await docker_report(node))["url"], urlsplit(node.node.url).port
+        assert check(port).severity == "skipped"
+        write_ufw("ufw.conf", "ENABLED=yes\n")
+        for address, severity in ((BRIDGE.host, "failed"), ("127.17.0.2", "passed")):
+            async with container(url, address) as http:
+                await http.get("/")
+            assert check(port).severity == severity
+    assert check(port).severity == "passed"
+    assert check(port + 1).severity == "failed"
+
+    compose = Bridge(IPv4Interface("127.18.0.1/16"), 2, "br-0123456789ab")
+    monkeypatch.setattr(docker, "read_bridges", lambda: [BRIDGE, compose])
+    assert check(port).severity == "notice"
+    assert "docker0" not in check(port).advice
+    write_ufw("user.rules", "", modified_at=2**32)
+    assert check(port).severity == "failed"

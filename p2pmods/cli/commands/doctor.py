@@ -17,6 +17,7 @@ from p2pmods.cli.client.settings_and_store import data_directory, inherited_flag
 from p2pmods.cli.client.version_check import describe_mismatch, restart_hint
 from p2pmods.cli.commands.status import next_step, problems_of, status_report_for, with_verdict
 from p2pmods.cli.doctor.disk_checks import check_disk
+from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
 from p2pmods.cli.doctor.finding import go_reset_command, go_set_command, passed, skipped
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
@@ -72,6 +73,7 @@ _LABELS: Final = {
     "checksums": "Checksum database",
     "clock": "Clock",
     "HTTPS": "HTTPS",
+    "containers": "Docker firewall",
     "bucket": "Bucket",
     "team": "Team",
     "policy": "Team policy",
@@ -187,6 +189,7 @@ def _probes(
         yield from () if is_server(report) else check_private_route(config.data, report["go"])
         if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
             yield notice("fallback", problem)
+    yield from check_docker_firewall(config, config.listen.port if node is None else urlsplit(node.api).port)
     yield check_certificates(os.environ)
     if not report["trouble"]:
         yield check_disk(config.data)
