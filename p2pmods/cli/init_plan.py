@@ -11,6 +11,7 @@ from p2pmods.cli.go.editor import read_state
 from p2pmods.cli.go.goprivate import strict_mode_obstacle
 from p2pmods.cli.go.goproxy import Mode, mode_for_teams, plan_setup, require_effect
 from p2pmods.cli.service.lifecycle import plan_service
+from p2pmods.cli.service.lingering import planned_step
 from p2pmods.cli.team_plan import OutdatedInvite, team_to_create, team_to_join
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
@@ -129,7 +130,7 @@ class Plan:
             yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
 
     def go_steps(self) -> Iterator[str]:
-        """Yield one sentence for each change to Go's settings."""
+        """Yield one sentence for each change to Go's settings, and for what they require of the system."""
         if not self.go.is_empty and self.mode is not Mode.FALLBACK:
             implication = (
                 "The first request starts the node if it is stopped."
@@ -142,6 +143,8 @@ class Plan:
             patterns = self.teams.private_patterns()
             private = f", and keep {patterns} in GOPRIVATE" if patterns else ""
             yield f"Put the node first in GOPROXY{private}. If it is stopped, `go` uses your current proxy."
+        if step := planned_step(self.service.settings, strict=self.mode is not Mode.FALLBACK):
+            yield step
         if self.enables_build_cache:
             yield (
                 "Share compiled packages with the team, and add -trimpath to GOFLAGS. "

@@ -9,7 +9,7 @@ from p2pmods.system.files import read_regular
 if TYPE_CHECKING:
     from pathlib import Path
 
-LISTEN_PORT_FILE: Final = "listen.port"  # It exists only if the default port was once in use.
+LISTEN_PORT_FILE: Final = "listen.port"  # It exists only if the node has left the default port.
 
 
 def read_port(file: Path) -> int | None:

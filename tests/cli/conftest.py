@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
+from p2pmods.cli import listen_port
+from p2pmods.cli.service import lingering
 from p2pmods.gocmd.run_go import find_go
 from tests.scripts import script
 
@@ -32,6 +35,11 @@ def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: 
     if os.name == "nt":  # Keep tests from removing the developer's own scheduled task.
         schtasks = script(tmp_path_factory.getbasetemp() / "system" / "schtasks", "sys.exit(1)")
         monkeypatch.setenv("PATH", str(schtasks.parent), prepend=";")
+    if sys.platform == "linux":  # Keep tests from changing whether the developer's own account lingers.
+        loginctl = script(tmp_path_factory.getbasetemp() / "system" / "loginctl", "sys.exit(1)")
+        monkeypatch.setenv("PATH", str(loginctl.parent), prepend=":")
+    monkeypatch.setattr(lingering, "LINGER_DIRECTORY", tmp_path / "linger")
+    monkeypatch.setattr(listen_port, "is_only_user", lambda _account: True)
     return home
 
 

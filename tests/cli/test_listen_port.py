@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from p2pmods.cli.go.editor import read_env_file
+from p2pmods.config.setup_record import strict_token
 from tests.cli.world import World, read_until
 
 if TYPE_CHECKING:
@@ -63,7 +64,9 @@ async def test_goproxy_follows_a_node_that_has_to_move(world: World, env: dict[s
         assert [check["name"] for check in checks if not check["ok"]] == ["GOPROXY"]
         with world.started("up", **env) as process:
             ready = (await trio.to_thread.run_sync(read_until, process, "ready "))[-1]
-    assert goproxy(world) == ("off" if is_edited else f"{ready.split()[1]}/{token}")
+    new_token = strict_token(world.data)
+    assert goproxy(world) == ("off" if is_edited else f"{ready.split()[1]}/{new_token}")
+    assert is_edited or new_token != token, "the program on the old port may have received the token"
     await world.p2pmods("setup", "--undo", **env)
     assert goproxy(world) == ("off" if is_edited else "https://mirror.example")
 

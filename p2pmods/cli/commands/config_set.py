@@ -17,7 +17,7 @@ from p2pmods.cli.config_file import ConfigFile
 from p2pmods.cli.go.editor import apply, read_state
 from p2pmods.cli.go.goprivate import team_paths
 from p2pmods.cli.go.goproxy import mode_for_teams, plan_setup
-from p2pmods.cli.listen_port import is_free
+from p2pmods.cli.listen_port import ensure_free_port, is_free, move_socket
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.service.lifecycle import (
@@ -77,6 +77,8 @@ def _change(directory: Path, file: ConfigFile, key: str, value: object) -> None:
                 file.save(key, value, is_secret=value is not None and contains_secret(key, value))
             if is_saved:
                 notes.append(_forget_saved_value(directory, key, rollback))
+            if key == "listen" and is_changed and value is None:  # The default port may be another user's.
+                ensure_free_port({"data": str(directory)})
             config = load_node_settings(directory, without=key)  # This checks the settings that depend on each other.
             if key == "listen" and is_changed and value is not None:
                 _check_port(config, node)
@@ -202,6 +204,7 @@ def _update_goproxy(config: Config, rollback: Rollback) -> Iterator[str]:
         return
     change = plan_setup(config, state, team_paths(config.data), mode_for_teams(state, needs_strict=state.is_strict))
     apply(change, rollback, os.environ)
+    move_socket(config.data, config.listen)  # The service has not done this if it was not restarted.
     if change.edits:
         yield "Updated GOPROXY to match."
 

@@ -62,6 +62,7 @@ _LABELS: Final = {
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
     "fallback": "Fallback",
+    "lingering": "Lingering",
     "restart": "Changed settings",
     "rules": "Rules",
     "refused": "Refused versions",

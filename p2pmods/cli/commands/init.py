@@ -32,6 +32,7 @@ from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.goproxy import Mode, node_url
 from p2pmods.cli.init_plan import make_plan, plan_go_settings, with_answer
 from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.lifecycle import start_service
 from p2pmods.cli.team_plan import exposure_lines, require_valid_ticket
@@ -96,6 +97,7 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         node = _check_node(config)
         swarms = node.get("swarms")["swarms"]
         is_blocked = _is_lan_blocked(node)
+        warnings += map(str, lingering.follow_lingering(data, rollback))
     delete_off_record(data)
     record_use(Path(), data)
     if is_blocked:
@@ -105,7 +107,8 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         echo("p2pmods is ready." if steps else "p2pmods is already set up.")
     for line in table(_result_rows(plan, node, swarms), indent="  "):
         echo(line)
-    print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*started.hints, *_hints(plan, swarms)))])
+    advice = [*started.hints, *lingering.hints(plan.service.settings)]
+    print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*advice, *_hints(plan, swarms)))])
     if issued is not None:
         echo(
             "\nThis is the team's recovery code. You need it to add or replace an administrator. It is not stored, "

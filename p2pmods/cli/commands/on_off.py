@@ -26,6 +26,7 @@ from p2pmods.cli.go.goproxy import (
 )
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.lifecycle import disable_service, follow_strict_mode, load_node_settings
+from p2pmods.cli.service.lingering import follow_lingering
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, print_messages, table, warn
 from p2pmods.config.data_directory import make_data_directory
@@ -60,6 +61,7 @@ def off(data: Path | None) -> None:
     echo(f"p2pmods is {'already ' * was_off}off. Your cache and your team are kept.")
     for line in table([("Node", "stopped; it does not start at login"), *rows], indent="  "):
         echo(line)
+    print_messages(follow_lingering(directory))
     echo(f"hint: turn it on again with `{suggest('on')}`")
 
 
@@ -100,11 +102,11 @@ def on(data: Path | None) -> None:
     if record is not None and (change := _plan_return(config, record)) is not None:
         with Rollback() as rollback:
             apply(change, rollback, os.environ)
-        follow_strict_mode(directory)
         rows.append(("Go", "uses the node"))
         warnings = list(setup_warnings(config, change))
     elif read_setup_record(directory) is None:
         warnings = [f"hint: run `{suggest('init')}` to make `go` use the node"]
+    follow_strict_mode(directory)
     delete_off_record(directory)
     echo(f"p2pmods is {'already ' * (record is None)}on.")
     for line in table(rows, indent="  "):

@@ -21,7 +21,8 @@ from p2pmods.cli.client.settings_and_store import (
 )
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.setup import explain_stopped_node
-from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
+from p2pmods.cli.listen_port import ensure_free_port, goproxy_port, move_goproxy
+from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import activate, held_address, start_hint
 from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.lifecycle import (
@@ -56,7 +57,7 @@ from p2pmods.cli.service.settings import (
     write_settings,
 )
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
-from p2pmods.cli.terminal.output import date, duration, echo, echo_json, table, warn
+from p2pmods.cli.terminal.output import date, duration, echo, echo_json, print_messages, table, warn
 from p2pmods.config.off_record import delete_off_record, is_off
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import DEFAULT_HOST
@@ -101,6 +102,7 @@ def install(flags: Mapping[str, object]) -> None:
     except UserError as error:
         raise UserError(f"the service was installed, but it {error}") from error
     delete_off_record(data)
+    _follow_with_goproxy(data, node)
     rows = [
         ("Service", location),
         ("Node", f"running at {node.api}"),
@@ -108,12 +110,13 @@ def install(flags: Mapping[str, object]) -> None:
         ("", "The node also reads config.toml each time it starts."),
         ("Variables", settings.variable_names),
     ]
-    hints = manager.advice()
+    hints = [*manager.advice(), *lingering.hints(settings)]
     if read_setup_record(data) is None:
         hints.append(f"run `{suggest('init')}` to make the `go` command use the node")
     echo("Installed the service. It starts the node at login and restarts it after a crash.")
     for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
         echo(line)
+    print_messages(lingering.follow_lingering(data))
 
 
 @contextmanager
@@ -139,6 +142,7 @@ def remove() -> None:
         return
     settings = remove_service()
     echo("Removed the service. The node no longer starts automatically.")
+    print_messages(lingering.undo_lingering())
     if settings is not None:
         echo(f"Its data is still in {settings.data}.")
         if settings.all_flags.get("swarm", "public") != "public":
@@ -177,7 +181,7 @@ def start(data: Path | None) -> None:
     echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
     if is_new and read_setup_record(directory) is None:
         echo(f"hint: run `{suggest('init')}` to make `go` use it and to start it at login")
-    elif (port := _goproxy_port(directory)) is not None and port != urlsplit(node.api).port:
+    elif not is_new and (port := goproxy_port(directory)) is not None and port != urlsplit(node.api).port:
         warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
 
 
@@ -193,7 +197,9 @@ def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode
         if not (reinstalls and is_removed):
             return node, False
     if settings is not None and not is_removed:
-        return restart_service(settings), True
+        node = restart_service(settings)
+        _follow_with_goproxy(data, node)
+        return node, True
     if settings is None and (other := saved_settings()) is not None:
         raise UserError(
             f"cannot start a second node in the background: the service uses {other.data}",
@@ -207,7 +213,9 @@ def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode
         settings = replace(settings, is_background=True, socket=None)
     for problem in config.notices:
         warn(problem)
-    return start_saved_service(settings), True
+    node = start_saved_service(settings)
+    _follow_with_goproxy(data, node)
+    return node, True
 
 
 def _check_lasting(node: RunningNode, data: Path) -> None:
@@ -311,7 +319,7 @@ def stop(data: Path | None) -> None:
 
 def _explain_next_start(data: Path) -> None:
     """Print what starts the service's stopped node, and what happens to `go` until then."""
-    if (held := held_address(data)) is not None and _goproxy_port(data) in (None, held.port):
+    if (held := held_address(data)) is not None and goproxy_port(data) in (None, held.port):
         echo("The service will start it again at the next request from `go`, or at your next login.")
         echo(f"hint: stop uploads with `{suggest('pause')}`, or turn p2pmods off with `{suggest('off')}`")
         return
@@ -355,21 +363,13 @@ def _warn_of_unsaved_variables(settings: ServiceSettings) -> None:
 
 def _follow_with_goproxy(data: Path, node: RunningNode) -> None:
     """If the `listen` setting has moved the node away from the port in GOPROXY, update GOPROXY or warn."""
-    old_port, new = _goproxy_port(data), urlsplit(node.api)
+    old_port, new = goproxy_port(data), urlsplit(node.api)
     if old_port is None or new.port is None or old_port == new.port:
         return
     if new.hostname == DEFAULT_HOST:
         move_goproxy(data, old_port, new.port)
     if (record := read_setup_record(data)) is not None and urlsplit(record.node).port != new.port:
         warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
-
-
-def _goproxy_port(data: Path) -> int | None:
-    """Return the port that `setup` put into GOPROXY, if any."""
-    with suppress(UserError, ValueError):
-        if (record := read_setup_record(data)) is not None:
-            return urlsplit(record.node).port
-    return None
 
 
 def restart_other_unit(node: RunningNode, data: Path) -> RunningNode:

@@ -40,6 +40,8 @@ from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.service.lifecycle import follow_strict_mode
+from p2pmods.cli.service.lingering import planned_step
+from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, print_messages, table
 from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
@@ -264,6 +266,8 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
             ("Undo", manual_undo_command(change, config)),
         ]
     )
+    if (service := settings_for(config.data)) is not None and (step := planned_step(service, strict=strict)):
+        _print_rows([("Service", step)])
     if (variable := overriding_variable(change, config)) is not None:
         echo(f"warning: setup would fail, because the environment variable GOPROXY={variable} overrides `go env -w`")
         echo("hint: unset it (check your shell's startup files)")

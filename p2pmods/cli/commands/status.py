@@ -30,6 +30,7 @@ from p2pmods.cli.report.status_summary import (
     saved_text,
     summary_lines,
 )
+from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -55,6 +56,7 @@ from p2pmods.control.health import (
     Finding,
     attention,
     find_problems,
+    notice,
     open_to,
     policy_finding,
     settings_report,
@@ -168,6 +170,9 @@ def problems_of(report: StatusReport, data: Path) -> list[Finding]:
     """Return the problems that both `status` and `doctor` report."""
     route = () if is_server(report) else check_private_route(data, report["go"])
     findings = [*find_problems(report), *(finding for finding in route if finding.remedy is not None)]
+    if report["go"]["strict"] and lingering.is_needed(data) and not lingering.is_lingering():
+        text = "`go` cannot download while you are logged out, because lingering is disabled for your account"
+        findings.append(notice("lingering", text, f"run `{suggest('init')}`, or {lingering.advice('enable')}"))
     if report["api"] is None and teams(report["swarms"]):
         with suppress(UserError):
             saved = read_memberships(load_settings({"data": str(data)}, show_notices=False))

@@ -15,7 +15,7 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands import build_cache, team_leave
 from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.commands.service import stop_for_good
-from p2pmods.cli.service import lifecycle
+from p2pmods.cli.service import lifecycle, lingering
 from p2pmods.cli.service.settings import saved_settings
 from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
 from p2pmods.config.build_cache_switch import is_on
@@ -120,6 +120,9 @@ def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
             "runs the node in the background" if settings and settings.is_background else "starts the node at login"
         )
         yield _Part("Service", text, lifecycle.remove_service, "try `p2pmods service remove`")
+    if lingering.has_record():
+        text = "runs your services while you are logged out (kept unless p2pmods was the last to enable it)"
+        yield _Part("Lingering", text, lingering.release, lingering.advice("disable"), "disable lingering")
     for directory in directories:
         if is_locked(directory):
             text = f"running on {_printable_path(directory)}"

@@ -20,7 +20,7 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
 from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.cli.listen_port import ensure_free_port, has_default_address
+from p2pmods.cli.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
 from p2pmods.cli.service.activation import held_address
@@ -76,7 +76,11 @@ def up(
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
     `inherited` are the sockets from socket activation. Once the node serves, `on_ready` gets its `listen` address.
     """
-    config = _settings_for_sockets(flags, inherited) if inherited else _settings_with_free_port(flags)
+    if not inherited:
+        ensure_free_port(flags, Caller.SERVICE if is_service else Caller.FOREGROUND)
+    config = _settings_for_sockets(flags, inherited) if inherited else load_settings(flags)
+    if is_service:
+        follow_service_node(config, [listener.getsockname()[1] for listener in inherited])
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
     gc.set_threshold(GC_THRESHOLD)
@@ -92,11 +96,6 @@ def up(
             time.sleep(LOCK_RETRY_DELAY)
         else:
             return 0
-
-
-def _settings_with_free_port(flags: Mapping[str, object]) -> Config:
-    ensure_free_port(flags)
-    return load_settings(flags)
 
 
 def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socket.socket]) -> Config:

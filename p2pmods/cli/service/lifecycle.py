@@ -23,6 +23,7 @@ from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.rollback import Rollback, uninterrupted
 from p2pmods.cli.service.activation import activate, can_be_held, held_address
 from p2pmods.cli.service.environment import extra_variables, variable_problems
+from p2pmods.cli.service.lingering import follow_lingering
 from p2pmods.cli.service.log_file import start_failure
 from p2pmods.cli.service.managers import UNLOAD_TIMEOUT, Background, Launchd, manager_of, service_manager
 from p2pmods.cli.service.settings import (
@@ -36,7 +37,7 @@ from p2pmods.cli.service.settings import (
     start_record,
     write_settings,
 )
-from p2pmods.cli.terminal.output import echo_err, warn
+from p2pmods.cli.terminal.output import echo_err, print_messages, warn
 from p2pmods.config.off_record import is_off
 from p2pmods.config.settings import PREFIX
 from p2pmods.config.setup_record import strict_token
@@ -214,7 +215,8 @@ def with_socket(settings: ServiceSettings, config: Config, *, strict: bool | Non
 
 
 def follow_strict_mode(data: Path) -> None:
-    """Add or remove the launchd agent's socket after strict mode was turned on or off. A failure prints a warning."""
+    """Adjust lingering or launchd's socket after strict mode was turned on or off. A failure prints a warning."""
+    print_messages(follow_lingering(data))
     settings = settings_for(data)
     try:
         if settings is None or not isinstance(manager := manager_of(settings), Launchd) or not manager.installed():

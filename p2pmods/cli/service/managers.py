@@ -179,8 +179,8 @@ class Systemd:
         if socket is not None:
             self._socket_unit.write_text(systemd_socket_unit(socket), "utf-8")
         self._unit.write_text(systemd_unit([str(program), *node_arguments()], has_socket=socket is not None), "utf-8")
-        _run_checked("systemctl", "--user", "daemon-reload")
-        _run_checked("systemctl", "--user", "enable", "--quiet", NAME)
+        run_checked("systemctl", "--user", "daemon-reload")
+        run_checked("systemctl", "--user", "enable", "--quiet", NAME)
         self.restart()
         return str(self._unit)
 
@@ -190,13 +190,26 @@ class Systemd:
         except UserError:
             return False
 
+    def move_socket(self, socket: Address) -> None:
+        """Change the address in the socket unit, without stopping the node. Raises UserError and OSError."""
+        if _is_our_unit(self._socket_unit):
+            _run("systemctl", "--user", "stop", SOCKET_UNIT)
+            self._socket_unit.write_text(systemd_socket_unit(socket), "utf-8")
+            _run("systemctl", "--user", "daemon-reload")
+
+    def reopen_socket(self) -> None:
+        """Queue a restart of the service, because systemd refuses to start a socket while its service runs."""
+        with suppress(UserError):
+            self.reset_start_limit()
+            _run("systemctl", "--user", "--no-block", "restart", NAME)
+
     def reset_start_limit(self) -> None:
         """Make systemd forget earlier starts. After too many, it refuses to start the node and closes its port."""
         _run("systemctl", "--user", "reset-failed", NAME, SOCKET_UNIT)
 
     def restart(self) -> None:
         self.reset_start_limit()
-        _run_checked("systemctl", "--user", "restart", NAME)
+        run_checked("systemctl", "--user", "restart", NAME)
 
     def stop(self) -> None:
         _run("systemctl", "--user", "stop", NAME)
@@ -219,7 +232,7 @@ class Systemd:
             with suppress(OSError):  # Keep the directory if it is not empty.
                 directory.rmdir()
         if is_running:
-            _run_checked("systemctl", "--user", "daemon-reload")
+            run_checked("systemctl", "--user", "daemon-reload")
 
     def _delete(self, unit: Path) -> None:
         unit.unlink()
@@ -233,11 +246,7 @@ class Systemd:
         )
 
     def advice(self) -> list[str]:
-        import getpass
-
-        if (Path("/var/lib/systemd/linger") / getpass.getuser()).exists():
-            return []
-        return ["run `loginctl enable-linger` to start the node at boot and keep it running after you log out"]
+        return []
 
 
 def _is_our_unit(unit: Path) -> bool:
@@ -325,15 +334,21 @@ class Launchd:
             retry_timeout = UNLOAD_TIMEOUT
         self._plist.parent.mkdir(parents=True, exist_ok=True)
         self._plist.write_bytes(launchd_agent([str(program), *node_arguments()], socket))
-        _run_checked("launchctl", "bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
+        run_checked("launchctl", "bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
         return str(self._plist)
 
     def holds_socket(self) -> bool:
         return _run("launchctl", "print", f"{self._domain}/{NAME}").returncode == 0
 
+    def move_socket(self, socket: Address) -> None:
+        """Change the address that launchd opens at the next login. An agent cannot reload itself. Raises OSError."""
+        with suppress(FileNotFoundError, ValueError, ExpatError, LookupError, TypeError):
+            command = plistlib.loads(self._plist.read_bytes())["ProgramArguments"]
+            self._plist.write_bytes(launchd_agent(command, socket))
+
     def restart(self) -> None:
         _run("launchctl", "bootstrap", self._domain, str(self._plist))  # Fails if the agent is loaded.
-        _run_checked("launchctl", "kickstart", "-k", f"{self._domain}/{NAME}")
+        run_checked("launchctl", "kickstart", "-k", f"{self._domain}/{NAME}")
 
     def stop(self) -> None:
         _run("launchctl", "bootout", f"{self._domain}/{NAME}")  # Fails if the agent is not loaded.
@@ -401,8 +416,8 @@ class TaskScheduler:
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "task.xml"
             file.write_text(text, "utf-16")
-            _run_checked("schtasks", "/Create", "/F", "/TN", NAME, "/XML", str(file))
-        _run_checked("schtasks", "/Run", "/TN", NAME)
+            run_checked("schtasks", "/Create", "/F", "/TN", NAME, "/XML", str(file))
+        run_checked("schtasks", "/Run", "/TN", NAME)
         return f"the task {NAME}"
 
     def holds_socket(self) -> bool:
@@ -410,7 +425,7 @@ class TaskScheduler:
 
     def restart(self) -> None:
         self.stop()
-        _run_checked("schtasks", "/Run", "/TN", NAME)
+        run_checked("schtasks", "/Run", "/TN", NAME)
 
     def stop(self) -> None:
         end_restarter()
@@ -422,7 +437,7 @@ class TaskScheduler:
     def remove(self) -> None:
         if self.installed() is not None:
             self.stop()
-            _run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
+            run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
 
     def advice(self) -> list[str]:
         return []
@@ -528,8 +543,8 @@ def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, st
 """
 
 
-def _run_checked(*command: str, retry_timeout: float = 0.0) -> None:
-    """Run a command, retrying for `retry_timeout` seconds. Raises UserError with its output if it still fails."""
+def run_checked(*command: str, retry_timeout: float = 0.0) -> str:
+    """Run a command and return its output. Raises UserError if it still fails after `retry_timeout` seconds."""
     deadline = time.monotonic() + retry_timeout
     while (result := _run(*command)).returncode and time.monotonic() < deadline:
         time.sleep(retry_timeout / 100)
@@ -538,6 +553,7 @@ def _run_checked(*command: str, retry_timeout: float = 0.0) -> None:
             (result.stderr or result.stdout).decode("oem" if os.name == "nt" else "utf-8", "replace").strip(), 500
         )
         raise UserError(f"`{' '.join(command[:3])}` failed: {output or f'exit status {result.returncode}'}")
+    return result.stdout.decode("utf-8", "replace")
 
 
 def _run(*command: str) -> subprocess.CompletedProcess[bytes]:

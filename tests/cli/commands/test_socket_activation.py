@@ -25,22 +25,26 @@ import pytest
 import trio
 
 from p2pmods.cli import listen_port
+from p2pmods.cli.client.settings_and_store import load_service_settings
+from p2pmods.cli.commands import service
+from p2pmods.cli.go.editor import read_env_file
 from p2pmods.cli.service import lifecycle, node_process
 from p2pmods.cli.service.activation import can_be_held
 from p2pmods.cli.service.environment import environment_to_save
 from p2pmods.cli.service.managers import (
+    Launchd,
     launchd_agent,
     node_arguments,
     service_manager,
     systemd_socket_unit,
     systemd_unit,
 )
-from p2pmods.cli.service.settings import ServiceSettings, write_settings
+from p2pmods.cli.service.settings import ServiceSettings, saved_settings, settings_file, write_settings
 from p2pmods.config.values import Address
 from p2pmods.errors import UserError
 from p2pmods.httpd import inherited
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World
+from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -156,21 +160,89 @@ async def test_after_a_change_of_listen_the_node_serves_both_ports(world: World,
 
 
 @pytest.mark.go
-def test_restart_moves_the_socket_and_goproxy_to_a_new_listen_port(
-    home: Path, systemctl_log: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("command", ["restart", "start", "on", "service install"])
+def test_a_command_that_moves_the_socket_to_a_new_listen_port_moves_goproxy_too(
+    home: Path, systemctl_log: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     data = home / "data"
     monkeypatch.setenv("P2PMODS_DATA", str(data))
-    monkeypatch.setattr(lifecycle, "wait_for_node", lambda _settings: SimpleNamespace(api="http://127.0.0.1:4001"))
+    for module in (lifecycle, service):
+        monkeypatch.setattr(module, "wait_for_node", lambda _settings: SimpleNamespace(api="http://127.0.0.1:4001"))
     write_settings(ServiceSettings({"data": str(data)}, {}, Address("127.0.0.1", 4000)))
     service_manager().install(Path(sys.executable), Address("127.0.0.1", 4000))
     assert p2pmods_in_process("setup", "--listen", "127.0.0.1:4000").status == 0
     (data / "config.toml").write_text('listen = "127.0.0.1:4001"\n')
     monkeypatch.setattr("p2pmods.cli.commands.service.other_running_version", lambda _data: "0.1.0")
-    restarted = p2pmods_in_process("restart")
-    assert (restarted.status, "runs another installation" in restarted.err) == (0, True)
+    restarted = p2pmods_in_process(*command.split())
+    assert (restarted.status, "runs another installation" in restarted.err) == (0, command == "restart")
     assert "ListenStream=127.0.0.1:4001" in (home / ".config" / "systemd" / "user" / "p2pmods.socket").read_text()
     assert subprocess.check_output([go_command, "env", "GOPROXY"], text=True).startswith("http://127.0.0.1:4001")
+
+
+@pytest.mark.go
+@pytest.mark.parametrize("cause", ["taken at login", "taken before up", "left behind", "left behind and open"])
+async def test_the_socket_unit_and_goproxy_follow_a_node_that_has_moved(
+    world: World, systemctl_log: Path, cause: str
+) -> None:
+    """An earlier release moved the node and GOPROXY, but left the socket unit behind."""
+    env = {"P2PMODS_LISTEN": "", "GOPROXY": "", "GOENV": str(world.home / "goenv")}
+    unit, port_file = world.home / ".config" / "systemd" / "user" / "p2pmods.socket", world.data / "listen.port"
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        old = port = Address(*listener.getsockname())
+        if cause.startswith("left behind"):
+            with socket.create_server(("127.0.0.1", 0)) as probe:
+                port = Address(*probe.getsockname())
+        assert (await world.p2pmods("setup", "--strict", "--listen", str(port), **env)).status == 0
+        port_file.write_text(str(port.port))
+        write_settings(ServiceSettings({"data": str(world.data)}, environment_to_save(world.env | env), old))
+        service_manager().install(Path(sys.executable), old)
+        with (world.home / "bin" / "systemctl").open("a") as systemctl:
+            systemctl.write('[ "$2" != is-active ]\n')
+        systemctl_log.write_text("")
+        arguments = ["up"] if cause == "taken before up" else ["up", "--service", str(settings_file())]
+        if cause.endswith("open"):
+            config = load_service_settings(ServiceSettings({"data": str(world.data)}, {}))
+            listen_port.follow_service_node(config, [old.port])
+        else:
+            with world.started(*arguments, **env) as process:
+                output = process if cause == "taken before up" else SimpleNamespace(stdout=process.stderr)
+                await trio.to_thread.run_sync(read_until, output, "ready ")
+    new, settings = Address("127.0.0.1", int(port_file.read_text())), saved_settings()
+    assert new != old
+    assert f"ListenStream={new}\n" in unit.read_text()
+    assert read_env_file(world.home / "goenv")["GOPROXY"].startswith(f"http://{new}/")
+    assert settings is not None
+    assert settings.socket == new
+    calls = [line for line in systemctl_log.read_text().splitlines() if "is-active" not in line]
+    assert calls[:2] == ["--user stop p2pmods.socket", "--user daemon-reload"]
+    assert calls[-1].endswith("--no-block restart p2pmods") == (cause != "taken before up")
+
+
+@pytest.mark.go
+@pytest.mark.parametrize("change", ["set listen 127.0.0.1:4001", "unset listen"])
+def test_config_moves_a_socket_that_is_not_open_together_with_goproxy(
+    home: Path, systemctl_log: Path, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
+    monkeypatch.setenv("GOENV", str(home / "goenv"))
+    monkeypatch.setattr(listen_port, "is_only_user", lambda _account: False)
+    flags = {"data": str(home / "data"), "listen": "127.0.0.1:4000"}
+    write_settings(ServiceSettings(flags, {}, Address("127.0.0.1", 4000)))
+    service_manager().install(Path(sys.executable), Address("127.0.0.1", 4000))
+    (home / "bin" / "systemctl").write_text("#!/bin/sh\nexit 1\n")  # as under `sudo -iu`
+    assert p2pmods_in_process("setup", "--strict").status == 0
+    assert p2pmods_in_process("config", *change.split()).status == 0
+    address = read_env_file(home / "goenv")["GOPROXY"].split("/")[2]
+    assert address not in ("127.0.0.1:4000", "127.0.0.1:3070")
+    assert f"ListenStream={address}\n" in (home / ".config" / "systemd" / "user" / "p2pmods.socket").read_text()
+
+
+def test_the_launchd_agent_follows_a_node_that_has_moved(home: Path) -> None:
+    agent = home / "Library" / "LaunchAgents" / "p2pmods.plist"
+    agent.parent.mkdir(parents=True)
+    agent.write_bytes(launchd_agent(["/python"], Address("127.0.0.1", 4000)))
+    Launchd().move_socket(Address("127.0.0.1", 4001))
+    assert agent.read_bytes() == launchd_agent(["/python"], Address("127.0.0.1", 4001))
 
 
 def test_a_socket_that_is_open_to_the_lan_is_not_served_without_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
