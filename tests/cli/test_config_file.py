@@ -195,8 +195,9 @@ def test_a_setting_is_kept_if_the_restart_is_refused_but_not_if_it_breaks_the_no
 def test_the_commands_of_a_stopped_server_name_its_unit(
     file: Path, home: Path, monkeypatch: pytest.MonkeyPatch, is_permitted: bool
 ) -> None:
-    (home / "other.service").write_text(f"Environment=P2PMODS_DATA={file.parent}2\n# --data {file.parent}\n")
-    (home / "seed.service").write_text(f"[Service]\nEnvironment=P2PMODS_DATA={file.parent}\n")
+    (home / "clean.service").write_text(f"ExecStart=p2pmods clean --data {file.parent}\n")
+    (home / "other.service").write_text(f"ExecStart=p2pmods up --data {file.parent}2\n# --data {file.parent}\n")
+    (home / "seed.service").write_text(f"Environment=P2PMODS_DATA={file.parent}\nExecStart=p2pmods up\n")
     script(home / "bin" / "journalctl", f"sys.exit({not is_permitted})")
     monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
     monkeypatch.setattr(systemd_unit_lookup, "SYSTEM_UNITS", home)
@@ -204,4 +205,5 @@ def test_the_commands_of_a_stopped_server_name_its_unit(
     assert (done.status == 0) == is_permitted
     assert is_permitted or "`sudo journalctl --unit=seed.service --lines=5`" in done.err
     assert restart_hint(file.parent) == "run `sudo systemctl restart seed.service`"
+    assert "`sudo systemctl start seed.service`" in p2pmods_in_process("start", "--data", file.parent).err
     # HOLD    assert "`sudo systemctl start seed.service`" in p2pmods_in_process("start", "--data", file.parent).err

@@ -56,7 +56,7 @@ from p2pmods.cli.service.settings import (
     start_record,
     write_settings,
 )
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit, unit_of
 from p2pmods.cli.terminal.output import date, duration, echo, echo_json, print_messages, table, warn
 from p2pmods.config.off_record import delete_off_record, is_off
 from p2pmods.config.setup_record import read_setup_record
@@ -200,6 +200,8 @@ def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode
         node = restart_service(settings)
         _follow_with_goproxy(data, node)
         return node, True
+    if settings is None and (unit := unit_of(data)) is not None:  # A second node would keep that one from starting.
+        raise UserError(f"cannot start the node: {unit.name} runs it", hint=f"run `{unit.command('start')}`")
     if settings is None and (other := saved_settings()) is not None:
         raise UserError(
             f"cannot start a second node in the background: the service uses {other.data}",

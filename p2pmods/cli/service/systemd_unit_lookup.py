@@ -11,6 +11,7 @@ from typing import Final
 
 from p2pmods.config.data_directory import read_node_json
 from p2pmods.errors import UserError, printable
+from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.system.files import read_regular
 from p2pmods.system.onefile import launcher_pid
 
@@ -65,14 +66,17 @@ def restart_unit(unit: SystemdUnit) -> None:
 
 
 def unit_of(data: Path) -> SystemdUnit | None:
-    """Return the service that runs the node of `data` or, failing that, a system unit whose file names `data`."""
+    """Return the service that runs the node of `data` or, failing that, a system unit that runs `up` on `data`."""
     with suppress(UserError):
-        if (pid := read_node_json(data, lambda fields: int(fields["pid"]))) and (unit := find_systemd_unit(pid)):
+        pid = read_node_json(data, lambda fields: int(fields["pid"]))
+        # After a crash and a reboot, that PID may belong to any service.
+        if pid and is_locked(data) and (unit := find_systemd_unit(pid)):
             return unit
     setting = re.compile(rf"""(?m)^[^#;\n]*(P2PMODS_DATA=|--data[= ])["']?{re.escape(str(data))}/?(["'\s]|$)""")
     for file in sorted(SYSTEM_UNITS.glob("*.service")):
         with suppress(OSError):
-            if setting.search(read_regular(file, MAX_UNIT_SIZE).decode("utf-8", "replace")):
+            text = read_regular(file, MAX_UNIT_SIZE).decode("utf-8", "replace")
+            if setting.search(text) and re.search(r"(?m)^\s*ExecStart=.* up\b", text):
                 return SystemdUnit(file.name, "systemctl", "")
     return None
 
