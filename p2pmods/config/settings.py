@@ -133,8 +133,9 @@ class Config:
         "HOST:PORT, such as 127.0.0.1:3070 (port 0 picks a free port)",
         default=f"{values.DEFAULT_HOST}:{values.DEFAULT_PORT}",
         option=Flag("--listen", "HOST:PORT", "Serve the module proxy on this address.", "127.0.0.1:3070"),
-        unset="`127.0.0.1:3070`. If that port is in use, `up`, `setup` and `service install` pick a free port and "
-        "save it in `DATA/listen.port`. A temporary node that `run` or `get` starts uses any free port",
+        unset="`127.0.0.1:3070`. If that port is in use, or the machine has [other "
+        "users](../node.md#several-users-on-one-machine), the node picks a free port and saves it in "
+        "`DATA/listen.port`. A temporary node that `run` or `get` starts uses any free port",
         meaning="The node serves the module proxy and the dashboard on this `HOST:PORT`. Port 0 picks a free port. "
         "An address other than loopback requires `allow_remote`, and clients then need a token unless "
         "`allow_anonymous` is set.",
