@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from p2pmods.config.settings import Config
 
 BRIDGE_NAME: Final = "docker0"
+DEFAULT_BRIDGE_HOST: Final = "172.17.0.1"  # the address that Docker gives that bridge, unless it is in use
 USER_BRIDGES: Final = "br-+"  # how a firewall rule names the bridges of Compose and `docker network create`
 HOST_NAME: Final = "host.docker.internal"  # what containers call the host, if they are given a name for it
 NO_BRIDGE: Final = Problem(
@@ -94,6 +95,16 @@ def _is_dockers(bridge: Link, ports: list[Link]) -> bool:
     if bridge.name == BRIDGE_NAME or _USER_BRIDGE_NAME.fullmatch(bridge.name):
         return True
     return bool(ports) and all(_PORT_NAME.fullmatch(port.name) for port in ports)
+
+
+def host_to_hold(config: Config, earlier: str | None) -> str | None:
+    """Return the IP address on which systemd should listen for containers. `earlier` applies while Docker is down."""
+    if not (config.docker and config.listen.is_loopback):
+        return None
+    bridges = find_bridges(config)
+    if bridges == NO_BRIDGE:
+        return earlier or DEFAULT_BRIDGE_HOST
+    return None if isinstance(bridges, Problem) else bridges[0].host
 
 
 def connection_marker(data: Path, firewall_name: str, port: int) -> Path:

@@ -10,6 +10,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from p2pmods.cli.service.managers import node_arguments, systemd_socket_unit
+from p2pmods.cli.service.settings import ServiceSettings, write_settings
+from p2pmods.config.values import Address
 from tests.mesh.discovery.test_mdns_namespaces import ip, skip_reason
 from tests.polling import wait_until_sync
 
@@ -26,6 +29,21 @@ try:
         print(server.recv(12)[9:].decode() or "closed")
 except ConnectionError:
     print("closed")
+"""
+# Plays the socket unit in the file `argv[1]`, and starts the node at the first connection.
+MANAGER = """
+import os, re, select, socket, sys
+unit, listeners = open(sys.argv[1]).read(), []
+for host, port in re.findall(r"ListenStream=(.*):(.*)", unit):
+    listeners.append(listener := socket.socket())
+    listener.setsockopt(socket.SOL_IP, 15, "FreeBind=yes" in unit)
+    listener.bind((host, int(port)))
+    listener.listen()
+    listener.set_inheritable(True)
+os.remove(sys.argv[1])
+select.select(listeners, [], [])
+os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(listeners)))
+os.execv(sys.executable, [sys.executable, *sys.argv[2:]])
 """
 
 
@@ -128,3 +146,19 @@ def test_the_host_network_passes_a_firewall_that_allows_only_loopback(machine, t
     machine.ip("link delete veth00000a1")  # Without a container, the bridge has no carrier.
     assert machine.get("host", DEFAULT) == "404"
     assert not (tmp_path / "data" / "containers").exists(), "nothing has shown that the firewall allows containers"
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_a_container_starts_the_node_and_never_gets_the_main_listener(machine, tmp_path, is_on):
+    socket = Address("127.0.0.1", 3070)
+    flags = {"data": str(tmp_path / "data"), "docker": is_on, "mesh": False, "upstream": "off"}
+    write_settings(ServiceSettings({**flags, "allow_remote": True, "allow_anonymous": True}, {}, socket))
+    unit = tmp_path / "p2pmods.socket"
+    unit.write_text(systemd_socket_unit(socket, DEFAULT))
+    machine.ip("address flush docker0")  # The user logs in before Docker starts.
+    machine.start("-c", MANAGER, str(unit), *node_arguments())
+    wait_until_sync(lambda: not unit.exists())
+    machine.ip(f"address add {DEFAULT}/16 dev docker0")
+    assert machine.get("container", DEFAULT) == ("404" if is_on else "closed")
+    assert machine.get("lan", DEFAULT) == "closed"
+    assert machine.get("host", "127.0.0.1") == "200"

@@ -146,8 +146,8 @@ def _apply(data: Path, key: str, node: RunningNode | None, restart: Rollback, *,
     """Restart the node if it does not have the new value yet, and return what to tell the user. Raises UserError."""
     service = installed_settings_for(data)
     if node is None:
-        # The service manager must open the new port, even if the node is stopped.
-        if not (is_changed and key == "listen" and held_address(data) is not None):
+        # The service manager must open the new address, even if the node is stopped.
+        if not (is_changed and key in ("listen", "docker") and held_address(data) is not None):
             return ["The change takes effect when the node starts."] * is_changed
     else:
         running = node.get("status").get("config")
@@ -191,7 +191,9 @@ def _hint(data: Path) -> str:
 def _restore_node(service: ServiceSettings, *, was_running: bool) -> None:
     """Start the node with the restored files, and with the socket that `service` had before the restart."""
     restored = settings_for(service.data) or service
-    restore_service(replace(restored, socket=service.socket), was_running=was_running)
+    restore_service(
+        replace(restored, socket=service.socket, bridge_host=service.bridge_host), was_running=was_running
+    )
 
 
 def _update_goproxy(config: Config, rollback: Rollback) -> Iterator[str]:

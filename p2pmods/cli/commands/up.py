@@ -23,7 +23,7 @@ from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
-from p2pmods.cli.service.activation import held_address
+from p2pmods.cli.service.activation import can_be_held, held_address
 from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
@@ -76,6 +76,9 @@ def up(
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
     `inherited` are the sockets from socket activation. Once the node serves, `on_ready` gets its `listen` address.
     """
+    # The service's own socket unit has no specific address outside loopback, except on Docker's bridge.
+    bridge_sockets = [sock for sock in inherited if is_service and not can_be_held(Address(*sock.getsockname()[:2]))]
+    inherited = [sock for sock in inherited if sock not in bridge_sockets]
     if not inherited:
         ensure_free_port(flags, Caller.SERVICE if is_service else Caller.FOREGROUND)
     config = _settings_for_sockets(flags, inherited) if inherited else load_settings(flags)
@@ -87,7 +90,8 @@ def up(
     deadline = time.monotonic() + (LOCK_TIMEOUT if is_service or inherited else 0)
     while True:
         try:
-            trio.run(partial(_main, config, inherited, on_ready, with_parent=with_parent, is_service=is_service))
+            main = partial(_main, with_parent=with_parent, is_service=is_service)
+            trio.run(main, config, inherited, bridge_sockets, on_ready)
         except BaseExceptionGroup as group:
             # Commands such as `status` lock the data directory briefly while no node is running.
             is_busy = group.subgroup(StoreInUse) is not None and time.monotonic() < deadline
@@ -137,6 +141,7 @@ GC_THRESHOLD: Final = 10_000
 async def _main(
     config: Config,
     inherited: Sequence[socket.socket],
+    bridge_sockets: Sequence[socket.socket],
     on_ready: Callable[[Address], object],
     *,
     with_parent: bool,
@@ -149,9 +154,8 @@ async def _main(
             node.server.abort()
 
     async with cancel_on_signal(abort_requests), trio.open_nursery() as nursery:
-        node = cast(
-            "Node", await nursery.start(partial(run_node, config, inherited=inherited, is_temporary=with_parent))
-        )
+        run = partial(run_node, config, inherited=inherited, bridge_sockets=bridge_sockets, is_temporary=with_parent)
+        node = cast("Node", await nursery.start(run))
         on_ready(config.listen)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)

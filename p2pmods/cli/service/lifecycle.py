@@ -38,6 +38,7 @@ from p2pmods.cli.service.settings import (
     write_settings,
 )
 from p2pmods.cli.terminal.output import echo_err, print_messages, warn
+from p2pmods.config.docker import host_to_hold
 from p2pmods.config.off_record import is_off
 from p2pmods.config.settings import PREFIX
 from p2pmods.config.setup_record import strict_token
@@ -211,7 +212,8 @@ def with_socket(settings: ServiceSettings, config: Config, *, strict: bool | Non
     is_possible = manager.can_hold_socket and can_be_held(config.listen)
     if isinstance(manager, Launchd):
         is_possible &= strict_token(settings.data) is not None if strict is None else strict
-    return replace(settings, socket=config.listen if is_possible else None)
+    bridge_host = host_to_hold(config, settings.bridge_host) if is_possible else None
+    return replace(settings, socket=config.listen if is_possible else None, bridge_host=bridge_host)
 
 
 def follow_strict_mode(data: Path) -> None:

@@ -22,7 +22,7 @@ from xml.sax.saxutils import escape
 
 from p2pmods.cli.service import restarter
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
-from p2pmods.cli.service.settings import find_restarter, settings_file, start_record
+from p2pmods.cli.service.settings import find_restarter, saved_settings, settings_file, start_record
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.errors import UserError, printable
 from p2pmods.httpd.inherited import LAUNCHD_SOCKET_NAME
@@ -177,12 +177,16 @@ class Systemd:
             _run("systemctl", "--user", "stop", SOCKET_UNIT, NAME)
             self._delete(self._socket_unit)
         if socket is not None:
-            self._socket_unit.write_text(systemd_socket_unit(socket), "utf-8")
+            self._write_socket_unit(socket)
         self._unit.write_text(systemd_unit([str(program), *node_arguments()], has_socket=socket is not None), "utf-8")
         run_checked("systemctl", "--user", "daemon-reload")
         run_checked("systemctl", "--user", "enable", "--quiet", NAME)
         self.restart()
         return str(self._unit)
+
+    def _write_socket_unit(self, socket: Address) -> None:
+        settings = saved_settings()
+        self._socket_unit.write_text(systemd_socket_unit(socket, settings.bridge_host if settings else None), "utf-8")
 
     def holds_socket(self) -> bool:
         try:
@@ -194,7 +198,7 @@ class Systemd:
         """Change the address in the socket unit, without stopping the node. Raises UserError and OSError."""
         if _is_our_unit(self._socket_unit):
             _run("systemctl", "--user", "stop", SOCKET_UNIT)
-            self._socket_unit.write_text(systemd_socket_unit(socket), "utf-8")
+            self._write_socket_unit(socket)
             _run("systemctl", "--user", "daemon-reload")
 
     def reopen_socket(self) -> None:
@@ -279,15 +283,19 @@ WantedBy=default.target
 {also if has_socket else ""}"""
 
 
-def systemd_socket_unit(socket: Address) -> str:
-    """Return the text of the unit file that listens on `socket` for the service. See systemd.socket(5)."""
+def systemd_socket_unit(socket: Address, bridge_host: str | None = None) -> str:
+    """Return the text of the unit file that listens on `socket` for the service. See systemd.socket(5).
+
+    It listens on Docker's `bridge_host` too, which may not exist yet.
+    """
+    bridge = f"ListenStream={bridge_host}:{socket.port}\nFreeBind=yes\n" if bridge_host else ""
     return f"""{UNIT_MARKER}
 [Unit]
 Description={DESCRIPTION} (socket)
 
 [Socket]
 ListenStream={socket}
-BindIPv6Only=ipv6-only
+{bridge}BindIPv6Only=ipv6-only
 
 [Install]
 WantedBy=sockets.target

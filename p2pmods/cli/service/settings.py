@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,14 +42,16 @@ class ServiceSettings:
     """The saved settings of the service.
 
     `flags` are in the form that `load_config` takes and include `data`. `environ` has the variables from the user's
-    shell. `socket` is the address that the service manager listens on for socket activation.
-    `is_background` means that there is no service manager, and the node is a detached process.
+    shell. `socket` is the address that the service manager listens on for socket activation, and systemd
+    opens the same port on `bridge_host` for Docker containers. `is_background` means that there is no service
+    manager, and the node is a detached process.
     """
 
     flags: dict[str, Any]
     environ: dict[str, str]
     socket: Address | None = None
     is_background: bool = False
+    bridge_host: str | None = None
 
     @property
     def data(self) -> Path:
@@ -109,7 +112,7 @@ def settings_to_save(
     changed = {name: text for name, text in settings.environ.items() if earlier.environ.get(name) != text}
     kept = {key: value for key, value in earlier.flags.items() if key not in from_environment(changed)[0]}
     own = {name: text for name, text in earlier.environ.items() if name.startswith(PREFIX)}
-    return replace(settings, flags={**kept, **saved}, environ={**own, **settings.environ})
+    return ServiceSettings({**kept, **saved}, {**own, **settings.environ}, bridge_host=earlier.bridge_host)
 
 
 def _resolved(key: str, given: RawValue) -> object:
@@ -127,6 +130,8 @@ def write_settings(settings: ServiceSettings) -> None:
         fields["socket"] = {"host": settings.socket.host, "port": settings.socket.port}
     if settings.is_background:
         fields["background"] = True
+    if settings.bridge_host is not None:
+        fields["bridge_host"] = settings.bridge_host
     write_private_json(path, fields)
 
 
@@ -151,6 +156,7 @@ def _from_json(fields: Any) -> ServiceSettings:
         {str(name): str(text) for name, text in fields["environ"].items() if name not in STALE_VARIABLES},
         None if socket is None else Address(str(socket["host"]), int(socket["port"])),
         fields.get("background") is True,
+        str(IPv4Address(fields["bridge_host"])) if "bridge_host" in fields else None,
     )
     settings.data  # noqa: B018 - raises KeyError if `data` is missing
     return settings

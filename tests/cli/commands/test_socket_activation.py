@@ -16,6 +16,7 @@ import subprocess
 import sys
 import threading
 from contextlib import contextmanager
+from ipaddress import IPv4Interface
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
@@ -40,6 +41,7 @@ from p2pmods.cli.service.managers import (
     systemd_unit,
 )
 from p2pmods.cli.service.settings import ServiceSettings, saved_settings, settings_file, write_settings
+from p2pmods.config import docker
 from p2pmods.config.values import Address
 from p2pmods.errors import UserError
 from p2pmods.httpd import inherited
@@ -361,3 +363,27 @@ def test_the_node_takes_the_socket_that_its_launchd_agent_declares(monkeypatch: 
     [listener] = inherited.launchd_listeners()
     with listener:
         assert (listener.fileno(), len(freed)) == (array[0], 1)
+
+
+def test_the_socket_unit_follows_the_docker_setting_and_the_bridge(
+    home: Path, systemctl_log: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def addresses_after(*command: str) -> list[str]:
+        assert p2pmods_in_process(*command).status == 0
+        lines = (home / ".config" / "systemd" / "user" / "p2pmods.socket").read_text().splitlines()
+        return [line.removeprefix("ListenStream=") for line in lines if line.startswith("ListenStream=")]
+
+    bridges: list[docker.Bridge] = []
+    data = home / "data"
+    monkeypatch.setenv("P2PMODS_DATA", str(data))
+    monkeypatch.setattr(docker, "read_bridges", lambda: bridges)
+    monkeypatch.setattr(lifecycle, "wait_for_node", lambda _settings: SimpleNamespace(api="http://127.0.0.1:4000"))
+    main = Address("127.0.0.1", 4000)
+    write_settings(ServiceSettings({"data": str(data), "listen": str(main)}, {}, main))
+    service_manager().install(Path(sys.executable), main)
+    assert addresses_after("config", "set", "docker", "true") == [str(main), "172.17.0.1:4000"]
+    bridges.append(docker.Bridge(IPv4Interface("10.200.0.1/24"), 3))
+    assert addresses_after("restart") == [str(main), "10.200.0.1:4000"]
+    bridges.clear()
+    assert addresses_after("restart") == [str(main), "10.200.0.1:4000"], "Docker is only stopped"
+    assert addresses_after("config", "set", "docker", "false") == [str(main)]
