@@ -187,6 +187,7 @@ async def record_routes(recorder):
         await request("GET", f"/sumdb/sum.test.example/{route}")
     for route in ("/", "/-/healthz", f"/cached-only/{GREET.path}/@v/v1.0.0.zip", "/-/api/v1/absent"):
         await request("GET", route)
+    await request("GET", f"/with-fallback/{GREET.path}/@v/v1.0.0.zip")
     await request("PUT", "/api/packages/owner/go/upload")
     for name in (
         "status",

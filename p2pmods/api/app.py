@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.api.authentication import CONTAINER, sent_secret
@@ -11,8 +13,9 @@ from p2pmods.api.dashboard import STATIC_FILES, static_response
 from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, unshared
 from p2pmods.api.prefix_searches import PrefixSearches
 from p2pmods.api.publishing import is_upload
-from p2pmods.api.routes import CACHED_ONLY, BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
+from p2pmods.api.routes import CACHED_ONLY, BadRoute, NodeRoute, SumdbRoute, describe_route, module_path, parse_route
 from p2pmods.concurrency.waiting_clients import client_waits
+from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.errors import MalformedData, printable
 from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_ip_literal, is_read, is_same_origin
@@ -39,6 +42,7 @@ MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in
 MAX_UNAUTHENTICATED_BODY: Final = 16 << 10
 _ALLOW: Final = ("Allow", "GET, HEAD")
 _NOT_TOKENS: Final = ("", "-", "sumdb", CACHED_ONLY)
+_MARK: Final = re.compile(rf"\A((?:/[^/.]+)??){FALLBACK_MARK}(?=/)")  # The group is the token before it, if any.
 
 
 class Listener(StrEnum):
@@ -73,12 +77,12 @@ class App:
         *,
         listener: Listener,
         needs_credential: bool,
-        record_request: Callable[[str], None],
+        record_request: Callable[[str, bool], None],
     ) -> None:
         """`record_request` is called with each requested module path, before any source is contacted.
 
-        It is not called for a cached file that is served before its client has been identified, or for a remote
-        client.
+        Its second argument is `Access.has_known_patterns`. It is not called for a cached file that is served before
+        its client has been identified, or for a remote client.
         """
         self._sessions = sessions
         self._go_sessions = go_sessions
@@ -133,7 +137,7 @@ class App:
 
     def describe(self, path: str, headers: Headers) -> tuple[str, str | None]:
         """Return `path` without anything that may be a token, and the name of the request's token, for logs."""
-        candidate, rest = _split_token(path)
+        candidate, rest = _split_token(_MARK.sub(r"\1", path, count=1))
         secrets = filter(None, (candidate, sent_secret(headers)))
         access = next(filter(None, map(self._authenticator.find, secrets)), None)
         return rest or "/", None if access is None else access.token_name
@@ -168,9 +172,7 @@ class App:
         except (BadRoute, MalformedData) as error:
             return text(404, str(error), [CACHE_ONE_MINUTE])
         cached_only = cached_only or request.headers.get("disable-module-fetch", "").lower() == "true"
-        access = await self._go_sessions.identify(
-            request.endpoints, access, lambda: self._module_proxy.is_final(route)
-        )
+        access = await self._go_sessions.identify(request, access, lambda: self._module_proxy.is_final(route))
         with (
             client_waits(
                 is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
@@ -182,18 +184,19 @@ class App:
     async def _dispatch(
         self, route: Route, request: Request, access: Access, path: str, *, cached_only: bool
     ) -> Response:
+        falls_back = partial(self._go_sessions.falls_back, request, access, is_marked=bool(_MARK.match(request.path)))
         match route:
             case NodeRoute():
                 return text(404, "not found")
             case _ if access.is_public_only:
                 return await self._public_modules.respond(
-                    route, access, cached_only=cached_only, client=request.client, target=path
+                    route, access, cached_only=cached_only, client=request.client, target=path, falls_back=falls_back
                 )
             case SumdbRoute():
                 return await self._sumdb.respond(route, access, cached_only=cached_only)
             case _:
                 if not (access.is_provisional or access.is_remote):
-                    self._record_request(route.key.module.path if isinstance(route, FileRoute) else route.path)
+                    self._record_request(module_path(route), access.has_known_patterns)
                 searches = self._searches
                 proxy = self._module_proxy
                 with searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy):
@@ -204,11 +207,12 @@ class App:
                         client=request.client,
                         target=path,
                         import_paths=searches.targets(access.session),
-                        falls_back=lambda: self._go_sessions.falls_back(request, access),
+                        falls_back=falls_back,
                     )
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its token."""
+        path = _MARK.sub(r"\1", path, count=1)
         candidate, rest = _split_token(path)
         is_remote = not self._is_main or self._authenticator.is_remote(headers)
         if candidate:

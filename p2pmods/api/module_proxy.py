@@ -16,7 +16,7 @@ from p2pmods.api.module_proxy_responses import (
     unshared_bytes,
 )
 from p2pmods.api.response_cache import CachedResponse, ResponseCache
-from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
+from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute, module_path
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.fetch.cache_contents import final_file_nowait
@@ -25,6 +25,7 @@ from p2pmods.fetch.version_lists import list_name, query_name
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.httpd.message import prerender
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.projects.go_sessions import obstacle_advice
 from p2pmods.trust.evidence import Pin, SourceKind
 from p2pmods.upstream.prefix_search import is_redundant_probe
 
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.httpd.message import Response
     from p2pmods.ingest.write_behind import WriteBehind
+    from p2pmods.projects.client_process import Obstacle
     from p2pmods.projects.sessions import Access, Session
     from p2pmods.projects.used_files import UsedFiles
     from p2pmods.store.store import Store
@@ -138,6 +140,7 @@ class ModuleProxyApi:
             if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_package_path(route):
                 return failure_response(failure, strict=access.strict)  # `go` may have the module in its own cache.
             failure = failure if access.is_public_only else self._with_ci_value_advice(route, failure)
+            failure = self._with_obstacle(route, access.obstacle, failure)
             if not cached_only:
                 self._failures.count(failure)
             is_reported = False
@@ -165,13 +168,23 @@ class ModuleProxyApi:
 
     def _with_ci_value_advice(self, route: FileRoute | ListRoute | QueryRoute, failure: FetchFailed) -> FetchFailed:
         """Say so if teammates were not asked because the job's CI value lacks the path."""
-        path = route.key.module.path if isinstance(route, FileRoute) else route.path
+        path = module_path(route)
         is_explained = failure.summary or failure.verdict is FailureVerdict.REFUSED
         if is_explained or not self._privacy.shared.has_outdated_ci_value(path):
             return failure
         summary = "the team began to share this path after this job's CI value was created"
         advice = "ask an administrator for a new CI value, which `p2pmods team invite --ci LABEL` prints"
         return FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
+
+    def _with_obstacle(
+        self, route: FileRoute | ListRoute | QueryRoute, obstacle: Obstacle | None, failure: FetchFailed
+    ) -> FetchFailed:
+        """Say so if a private module was requested without the command's credentials and patterns."""
+        is_explained = failure.summary or failure.mark is not None
+        if obstacle is None or is_explained or self._privacy.counts_as_public(module_path(route)):
+            return failure
+        summary = f"the node could not use this command's credentials, because it {obstacle.value}"
+        return FetchFailed(failure.name, failure.verdict, failure.tried, summary, obstacle_advice(obstacle))
 
     async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute, *, cached_only: bool = True) -> bool:
         """Report whether the path is a directory inside an available module, and so probably not a module itself."""

@@ -50,7 +50,7 @@ from p2pmods.httpd.message import Response, text
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.api.module_proxy import ModuleProxyApi
     from p2pmods.api.sumdb import SumdbApi
@@ -118,6 +118,7 @@ class PublicModulesApi:
         cached_only: bool,
         client: str,
         target: str,
+        falls_back: Callable[[], Awaitable[bool]] | None = None,
     ) -> Response:
         """Respond like `ModuleProxyApi` or `SumdbApi`, but as if no private module existed."""
         if self._has_no_sumdb:
@@ -127,7 +128,7 @@ class PublicModulesApi:
         try:
             match route:
                 case FileRoute(key):
-                    return await self._file(key, access, cached_only, client, target)
+                    return await self._file(key, access, cached_only, client, target, falls_back)
                 case SumdbRoute(_, endpoint):
                     if path is not None and not await self._proof(_looked_up(endpoint), cached_only):
                         return _not_found(access)
@@ -139,7 +140,15 @@ class PublicModulesApi:
         except (FetchFailed, StoreError) as error:
             return await self._failure(route, access, error, cached_only)
 
-    async def _file(self, key: FileKey, access: Access, cached_only: bool, client: str, target: str) -> Response:
+    async def _file(
+        self,
+        key: FileKey,
+        access: Access,
+        cached_only: bool,
+        client: str,
+        target: str,
+        falls_back: Callable[[], Awaitable[bool]] | None,
+    ) -> Response:
         proof = await self._proof(key.module, cached_only)
         h1 = proof and {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(key.kind)
         if proof is None and (key.kind is FileKind.INFO or cached_only):
@@ -156,6 +165,7 @@ class PublicModulesApi:
                 target=target,
                 plan=self._plan(is_anonymous),
                 recorded_h1=h1 or None,
+                falls_back=falls_back,
             )
 
     def _plan(self, is_anonymous: bool) -> PrefetchPlan:

@@ -60,6 +60,11 @@ class NodeRoute:
 Route = FileRoute | ListRoute | QueryRoute | SumdbRoute | NodeRoute
 
 
+def module_path(route: FileRoute | ListRoute | QueryRoute) -> str:
+    """Return the path of the module that is requested."""
+    return route.key.module.path if isinstance(route, FileRoute) else route.path
+
+
 def describe_route(route: Route) -> str:
     """Return a short description of what is requested, for progress output."""
     match route:

@@ -145,6 +145,8 @@ class Plan:
             yield f"Put the node first in GOPROXY{private}. If it is stopped, `go` uses your current proxy."
         if step := planned_step(self.service.settings, strict=self.mode is not Mode.FALLBACK):
             yield step
+        if (request := self.go.restart_request()) is not None:
+            yield f"Require a restart, because {request.text}. Afterward, {request.hint}."
         if self.enables_build_cache:
             yield (
                 "Share compiled packages with the team, and add -trimpath to GOFLAGS. "

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.broken_files import tolerate, unreported_problems
 from p2pmods.config.go_upstream import GoUpstream
-from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env
+from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env, shell_lists
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
@@ -81,9 +81,7 @@ def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tup
     """
     given, notices = collect(flags, environ)
     settings = _Loader(given, environ, lambda: None, notices).private_lists()
-    # GONOPROXY and GONOSUMDB in Go's env file also apply to the paths in a GOPRIVATE variable.
-    values = GoSettings(environ).current()[0] if environ.get("GOPRIVATE") else environ
-    shell = lists_from_go_env({name: values.get(name, "") for name in GO_NAMES})
+    shell = shell_lists(environ, GoSettings(environ).current()[0])
     return tuple(lists for lists in dict.fromkeys((settings, shell)) if lists)
 
 

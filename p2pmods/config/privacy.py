@@ -13,7 +13,8 @@ GOPRIVATE. `Privacy` therefore combines four sources:
 A path that is private in a command's environment stays private after the command exits, and across restarts. Its
 files are in the store or in Go's module cache by then, and background work such as fetching proofs must not reveal
 its name. It counts as public, until the next restart, only once it is requested while no running command treats it as
-private. A later GONOPROXY that leaves it out lets it reach the proxies again, but no one else.
+private. If the client's own patterns are unknown, its request lifts only patterns such as `*`, which would otherwise
+stop its public downloads. A later GONOPROXY that leaves a path out lets it reach the proxies again, but no one else.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
@@ -115,7 +116,7 @@ class Privacy:
         self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)
         self._damage: BrokenFile | None = None
         try:
-            self._remembered = _read_saved_lists(config.data)
+            self._remembered = read_saved_lists(config.data)
         except BrokenFile as error:
             self._damage = error
             if listen is not None:
@@ -192,9 +193,14 @@ class Privacy:
             return None
         return owner
 
-    def record_request(self, path: str) -> None:
-        """Record that a command requested `path`. It stops being private if only an exited command made it so."""
-        if path in self._requested or not any(lists.hides(path) for lists in self._remembered):
+    def record_request(self, path: str, has_known_patterns: bool = True) -> None:
+        """Record that a command requested `path`. It stops being private if only an exited command made it so.
+
+        A command without `has_known_patterns` may have the same patterns as any earlier one.
+        """
+        if path in self._requested or not (hiding := [lists for lists in self._remembered if lists.hides(path)]):
+            return
+        if not has_known_patterns and any(lists.narrowed().hides(path) for lists in hiding):
             return
         if not any(lists.hides(path) for lists in (*self._current_node_lists(), *self.sessions())):
             if len(self._requested) >= MAX_REQUESTED_PATHS:
@@ -324,7 +330,7 @@ class _Matcher:
         self.matches = matches
 
 
-def _read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:
+def read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:
     """Return the client lists that earlier runs have saved. Raises BrokenFile."""
     hint = "repair it and restart the node; meanwhile each module counts as private until a command requests it"
     saved = read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda table: [*map(PrivateLists.from_json, table)], hint=hint)

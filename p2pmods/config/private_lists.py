@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, parse_go_patterns
+from p2pmods.config.team_patterns import overbroad_pattern_error
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
@@ -41,6 +43,10 @@ class PrivateLists:
         """Return whether `path` is in any of the lists, and so must not be sent to peers."""
         return any(patterns.matches(path) for patterns in (self.private, self.no_proxy, self.no_sumdb))
 
+    def narrowed(self) -> PrivateLists:
+        """Return the lists without the patterns that match well-known public modules, such as `*`."""
+        return PrivateLists(_narrowed(self.private), _narrowed(self.no_proxy), _narrowed(self.no_sumdb))
+
     def to_json(self) -> dict[str, str]:
         """Return the text of each list, keyed by its setting."""
         return {key: ",".join(filter(None, (getattr(self, key).text, getattr(self, key).also))) for key in KEYS}
@@ -57,6 +63,20 @@ class PrivateLists:
 
 
 EVERYTHING: Final = PrivateLists(Patterns("*"), Patterns("*"), Patterns("*"))
+
+
+@lru_cache(maxsize=4096)
+def _narrowed(patterns: Patterns) -> Patterns:
+    items = f"{patterns.text},{patterns.also}".split(",")
+    return Patterns(",".join(item for item in items if item and overbroad_pattern_error(item) is None))
+
+
+def shell_lists(environ: Mapping[str, str], saved: Mapping[str, str]) -> PrivateLists:
+    """Return the lists that the variables in `environ` add to the `saved` settings of Go."""
+    variables = {name: environ[name] for name in GO_NAMES if environ.get(name)}
+    # GONOPROXY and GONOSUMDB in Go's env file also apply to the paths in a GOPRIVATE variable.
+    inherited = {name: saved.get(name, "") for name in GO_NAMES} if "GOPRIVATE" in variables else {}
+    return lists_from_go_env({**inherited, **variables})
 
 
 def lists_from_go_env(values: Mapping[str, str]) -> PrivateLists:

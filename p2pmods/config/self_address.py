@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, urlsplit
 
 from p2pmods.config.values import Address, is_loopback_host
 
 if TYPE_CHECKING:
     from p2pmods.gomod.goproxy import ProxyStep
+
+# Ends the node's URL if a pipe follows it in GOPROXY. It says that an error status would not stop the client.
+FALLBACK_MARK: Final = "/with-fallback"
 
 
 @dataclass(frozen=True, slots=True)

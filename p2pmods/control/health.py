@@ -39,6 +39,7 @@ UNREACHABLE_PEER_HINT: Final = (
     "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
 )
 RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
+UNINSPECTED_AGE: Final = 3600.0  # Seconds for which a `go` command that the node could not inspect does.
 CERTIFICATE_WARNING_PERIOD: Final = 24 * 3600.0  # Seconds. Short, because some certificates last only a few days.
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
@@ -233,6 +234,12 @@ def _private_patterns(report: StatusReport) -> Iterator[Finding]:
         if unlisted := private.get("unlisted"):
             text = f"the `private` setting omits {unlisted} from GOPRIVATE, so the node treats those paths as public"
             yield notice("GOPRIVATE", text, "add them to `private`, or remove that setting")
+
+
+def _uninspected(report: StatusReport) -> Iterator[Finding]:
+    if (command := report.get("uninspected")) and time.time() - command["at"] < UNINSPECTED_AGE:
+        text = f"the node could not use the project and credentials of a `go` command, because it {command['cause']}"
+        yield notice("commands", text, command["hint"])
 
 
 def _upstream(report: StatusReport) -> Iterator[Finding]:
@@ -460,6 +467,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_running, _docker),
     (_always, _checksums),
     (_running, _private_patterns),
+    (_running, _uninspected),
     (_running, _upstream),
     (_running, _clock),
     (_running, _bucket),

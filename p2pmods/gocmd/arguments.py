@@ -15,8 +15,8 @@ from p2pmods.gocmd.settings import GoSettings
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-# golang.org/dl installs commands with names such as `go1.26.1`.
-GO_PROGRAM_NAME: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?", re.IGNORECASE)
+# golang.org/dl installs commands with names such as `go1.26.1`. BSD ports use `go126`, and some people `go-1.26`.
+GO_PROGRAM_NAME: Final = re.compile(r"go(-?1\.[\w.]+|1\d+)?(\.exe)?", re.IGNORECASE)
 GOFLAGS_WORD: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|([^ \t\r\n]+)")  # as in cmd/internal/quoted.Split
 # Flags of `go help build`, `run`, `list`, `vet` and `testflag` whose value may be the next argument.
 _FLAGS_WITH_VALUE: Final = re.compile(

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
 from p2pmods.control.get_and_check import is_now_cached
 from p2pmods.control.health import attention, find_problems, open_to, settings_report
 from p2pmods.control.verdict import go_report, verdict
-from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.mesh.report import peer_summary
 from p2pmods.node.health import health_report
@@ -43,11 +42,6 @@ class StatusReporter:
     go_sessions: GoSessions
     docker: DockerListener | None = None  # set once the servers are built
 
-    @cached_property
-    def _saved_go_settings(self) -> GoSettings:
-        """Go's settings in a new shell. A GOPROXY variable in the node's own environment only names its upstream."""
-        return GoSettings({name: value for name, value in self.context.environ.items() if name != "GOPROXY"})
-
     def report(self, commands: StoreCommands) -> StatusReport:
         """Return the status of the store, completed with the fields that only a running node knows."""
         config, core, share = self.context.config, self.core, self.sharing.share
@@ -75,6 +69,7 @@ class StatusReporter:
             "all_peers": [peer_summary(peer) for peer in core.swarms.commands.peers_in_all_swarms()],
             "failures": [failure.to_json() for failure in failures],
             "private": core.privacy.to_json(),
+            "uninspected": self.go_sessions.last_uninspected,
             "serves_remote": not config.listen.is_loopback,
             "settings": settings_report(config),
             "rules": core.rules.report(),
@@ -97,7 +92,7 @@ class StatusReporter:
         if self.docker is not None:
             report["docker"] = self.docker.report()
         report["open_to"] = open_to(replace(config, listen=replace(config.listen, port=self.context.port)), report)
-        go = self._saved_go_settings
+        go = self.go_sessions.saved_settings
         report["go"] = go_report(config.data, go.get("GOPROXY"), self.context.url, go.get("GONOPROXY"))
         report["verdict"] = verdict(report, attention(find_problems(report)))
         return report

@@ -1,7 +1,8 @@
 """Identifies the `go` process at the other end of a loopback connection, and inspects it.
 
 Only processes that belong to the node's user and see the same file system are considered, which excludes containers
-and sandboxes. Everything here blocks, so call it in a worker thread.
+and sandboxes. For any other, `GoProcesses.explain` finds the obstacle. Everything here blocks, so call it in a
+worker thread.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from enum import Enum
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -34,6 +36,16 @@ EDITORS: Final = ("gopls",)  # programs that run `go` commands continually
 PROCESS_ERRORS: Final = (psutil.Error, *EXITING_PROCESS_ERRORS)
 
 
+class Obstacle(Enum):
+    """Why the node cannot inspect a `go` command. The value completes "because it …"."""
+
+    GROUP = "ran with another primary group than the node, as after `newgrp` or `sg`"
+    HIDDEN = "is hidden from the node by the operating system"
+    NAME = "is not named `go`"
+    SANDBOX = "ran in a container or sandbox"
+    USER = "ran as another user"
+
+
 class GoProcesses:
     """Finds the `go` process that owns a client socket. Not thread-safe."""
 
@@ -47,21 +59,50 @@ class GoProcesses:
         user, inode = client_socket(endpoints)
         if user is not None and user != os.geteuid():
             return None
+        process = self._owner(endpoints, inode, chain(known_pids, _go_pids()))
+        with suppress(*PROCESS_ERRORS):
+            if process is not None and _is_named_go(process.pid) and is_same_user_and_namespace(process):
+                return process
+        return None
+
+    def explain(self, endpoints: SocketEndpoints) -> tuple[Obstacle | None, Mapping[str, str]]:
+        """Return why `find` rejects a client that is written in Go, and its environment if that can be read.
+
+        The obstacle is None if the client has exited, or the system does not say who owns a socket.
+        """
+        user, inode = client_socket(endpoints)
+        if not inode:
+            return None, {}
+        if user != os.geteuid():
+            return Obstacle.USER, {}
+        process = self._owner(endpoints, inode, _go_pids())
+        if process is None and any(map(_has_other_group, _go_pids())):  # Searching all processes would be in vain.
+            return Obstacle.GROUP, {}
+        process = process or self._owner(endpoints, inode, reversed(psutil.pids()))
+        if process is None:
+            return Obstacle.HIDDEN if client_socket(endpoints)[1] else None, {}
+        with suppress(*PROCESS_ERRORS):
+            return Obstacle.NAME if is_same_user_and_namespace(process) else Obstacle.SANDBOX, _environment(process)
+        return None, {}
+
+    def _owner(self, endpoints: SocketEndpoints, inode: int | None, pids: Iterable[int]) -> psutil.Process | None:
+        """Return the process among `pids` that has the client's socket."""
         wanted = (endpoints.client, endpoints.server) if inode is None else inode
-        for pid in chain(
-            [self._socket_owners[wanted]] if wanted in self._socket_owners else [], known_pids, _go_pids()
-        ):
+        for pid in chain([self._socket_owners[wanted]] if wanted in self._socket_owners else [], pids):
             with suppress(*PROCESS_ERRORS):
                 sockets = dict.fromkeys(_connections(pid) if inode is None else _socket_inodes(pid), pid)
                 self._socket_owners.update(sockets)
                 if wanted in sockets:
-                    process = psutil.Process(pid)
-                    return (
-                        process
-                        if GO_PROGRAM_NAME.fullmatch(process_name(pid)) and is_same_user_and_namespace(process)
-                        else None
-                    )
+                    return psutil.Process(pid)
         return None
+
+
+def _has_other_group(pid: int) -> bool:
+    """Report whether the process is this user's, but has a primary group that keeps the node from reading it."""
+    with suppress(*PROCESS_ERRORS):
+        process = psutil.Process(pid)
+        return process.uids().real == os.geteuid() and process.gids().real != os.getegid()
+    return False
 
 
 def go_executable(process: psutil.Process) -> Path | None:
@@ -87,13 +128,13 @@ def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]
     return None
 
 
-def has_fallback(command: GoCommand, node: SocketAddress) -> bool:
-    """Report whether the command tries another proxy after any error from the node that it reached at `node`."""
+def piped_urls(goproxy: str, node: SocketAddress) -> list[str]:
+    """Return the URLs of the node at `node` in `goproxy` after which `go` tries another proxy on any error."""
     addresses = SelfAddresses(Address(str(node.address), node.port))
     with suppress(MalformedData):
-        steps = parse_goproxy(command.settings.get("GOPROXY", ""))
-        return any(step.fall_through_any and addresses.matches(step.url or "") for step in steps[:-1])
-    return False
+        urls = [step.url for step in parse_goproxy(goproxy)[:-1] if step.fall_through_any and step.url]
+        return list(filter(addresses.matches, urls))
+    return []
 
 
 def parent_editor(process: psutil.Process) -> str | None:
@@ -142,8 +183,12 @@ def _go_pids() -> Iterator[int]:
     """Yield the IDs of `go` processes, highest first, which usually means newest first."""
     for pid in reversed(psutil.pids()):
         with suppress(*PROCESS_ERRORS):
-            if GO_PROGRAM_NAME.fullmatch(process_name(pid)):
+            if _is_named_go(pid):
                 yield pid
+
+
+def _is_named_go(pid: int) -> bool:
+    return GO_PROGRAM_NAME.fullmatch(process_name(pid)) is not None
 
 
 def process_name(pid: int) -> str:

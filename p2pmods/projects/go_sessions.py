@@ -8,6 +8,9 @@ and project files. All connections of that process share one session, which ends
 Identifying a process takes time, and cache hits must stay fast. A request whose response is the same for every client
 therefore waits only briefly, and is then served under a provisional session whose counts are merged later. Any other
 request waits until the identification has finished or timed out.
+
+A command that cannot be inspected gets no session. The node then records why, and applies the private patterns of all
+earlier commands to it.
 """
 
 from __future__ import annotations
@@ -24,7 +27,8 @@ from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 import trio
 
 from p2pmods.concurrency.singleflight import Singleflight
-from p2pmods.config.private_lists import lists_from_go_env
+from p2pmods.config.private_lists import lists_from_go_env, shell_lists
+from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.errors import P2pmodsError, printable
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gocmd.build_mode import BuildMode
@@ -33,11 +37,12 @@ from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.h1 import GoSum
 from p2pmods.projects.client_process import (
     GoProcesses,
+    Obstacle,
     find_process_using_token,
     go_executable,
-    has_fallback,
     is_alive,
     parent_editor,
+    piped_urls,
     read_go_command,
 )
 from p2pmods.projects.project_read_threads import ProjectReader
@@ -46,6 +51,7 @@ from p2pmods.projects.session_stats import SessionStats
 from p2pmods.projects.sessions import Access, Session
 from p2pmods.projects.working_tree import needs_of
 from p2pmods.store.datadir.node_leases import NodeLease
+from p2pmods.suggested_commands import suggest
 from p2pmods.upstream.prefix_search import PrefixSearch
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.util.bounded_dict import BoundedDict
@@ -71,10 +77,12 @@ if TYPE_CHECKING:
     from p2pmods.projects.used_files import UsedFiles
     from p2pmods.reports.build_cache import CommandPackagesSection
     from p2pmods.reports.sessions import CommandReport, ProviderCounts
+    from p2pmods.reports.status import UninspectedReport
 
 # The largest go.mod to read, in bytes (about 15,000 requirements). Parsing more would take longer than prefetching
 # saves.
 MAX_GO_MOD_BYTES: Final = 1 << 20
+_GO_USER_AGENTS: Final = ("Go-http-client/", "GoCommand/")  # Any program that is written in Go may send the first.
 
 
 @dataclass(slots=True)
@@ -132,6 +140,9 @@ class GoSessions:
         self._config = config
         self._scratch = config.data / "tmp", config.data.resolve() / "tmp"
         self._environ = environ
+        # Go's settings in a new shell. A GOPROXY variable in the node's own environment only names its upstream.
+        self.saved_settings = GoSettings({**environ, "GOPROXY": ""})
+        self.last_uninspected: UninspectedReport | None = None
         self._nursery = nursery
         self._classify_peers = classify_peers
         self._processes = GoProcesses()
@@ -159,15 +170,14 @@ class GoSessions:
             None if is_local and (token_access.session is None or token_access.session.is_launcher) else token_access
         )
 
-    async def identify(
-        self, endpoints: SocketEndpoints | None, token_access: Access, is_same_for_all: Callable[[], bool]
-    ) -> Access:
+    async def identify(self, request: Request, token_access: Access, is_same_for_all: Callable[[], bool]) -> Access:
         """Identify the client if necessary, and return its access.
 
         If `is_same_for_all()` says that the response does not depend on the client, wait only briefly and then return
         a provisional access. That does not apply under `p2pmods run`, whose summary must also report a file that
         go.sum rejects.
         """
+        endpoints = request.endpoints
         if (access := self.identified_access(endpoints, token_access)) is not None:
             return access
         assert endpoints is not None
@@ -178,25 +188,37 @@ class GoSessions:
             client = self._clients[endpoints] = Client(
                 token_access, access, trio.current_time() + self._limits.identify_grace
             )
-            self._nursery.start_soon(self._identify_client, endpoints, client, provisional)
+            self._nursery.start_soon(self._identify_client, endpoints, client, provisional, _may_be_go(request))
         with trio.move_on_at(client.grace_deadline):
             await client.identified.wait()
         if not client.identified.is_set() and (token_access.session is not None or not is_same_for_all()):
             await client.identified.wait()
         return client.access
 
-    async def falls_back(self, request: Request, access: Access) -> bool:
-        """Report whether `request` is a download by a local `go` command that tries another proxy after any error."""
+    async def falls_back(self, request: Request, access: Access, *, is_marked: bool) -> bool:
+        """Report whether `request` is a download by a `go` command that tries another proxy after any error.
+
+        `is_marked` means that its URL says so. For a URL without the mark, the command's GOPROXY decides.
+        """
         if request.method != "GET" or "range" in request.headers:
             return False
-        if access.is_provisional and request.endpoints is not None:  # The file was refused while it was being served.
+        if is_marked or access.is_remote or request.endpoints is None:
+            return is_marked
+        if access.is_provisional:  # The file was refused while it was being served.
             client = self._clients[request.endpoints]
             await client.identified.wait()
             access = client.access
-        return access.session is not None and access.session.falls_back
+        if access.session is not None:
+            return access.session.falls_back
+        # An earlier release saved the URL without the mark, and a `go` that cannot be inspected probably uses it.
+        saved = piped_urls(self.saved_settings.get("GOPROXY"), request.endpoints.server)
+        return _may_be_go(request) and any(not url.endswith(FALLBACK_MARK) for url in saved)
 
-    async def _identify_client(self, endpoints: SocketEndpoints, client: Client, provisional: Session) -> None:
+    async def _identify_client(
+        self, endpoints: SocketEndpoints, client: Client, provisional: Session, may_be_go: bool
+    ) -> None:
         session, run_session = None, client.token_access.session
+        obstacle = None
         try:
             with trio.move_on_after(self._limits.identify_timeout):
                 known_pids = [process.pid for (process, _), other in self._sessions.items() if not other.has_ended]
@@ -206,13 +228,33 @@ class GoSessions:
                     key = process, run_session
                     open_session = partial(self._open, *key, endpoints.server)
                     session = self._sessions.get(key) or await self._opening.get(key, open_session)
+                elif may_be_go:
+                    explain = partial(self._explain, endpoints, is_launched=run_session is not None)
+                    obstacle = await trio.to_thread.run_sync(
+                        explain, limiter=self._search_limiter, abandon_on_cancel=True
+                    )
         finally:
             if session is not None:
                 provisional.stats.merge_into(session.stats)
                 provisional.directory = session.directory
                 provisional.private = session.private
-            client.access = replace(client.token_access, session=session or run_session)
+            client.access = replace(client.token_access, session=session or run_session, obstacle=obstacle)
             client.identified.set()
+
+    def _explain(self, endpoints: SocketEndpoints, *, is_launched: bool) -> Obstacle | None:
+        """Return and record why a `go` command cannot be inspected. Blocks.
+
+        If its environment is readable, only its private patterns are taken, because those can do no harm. There is
+        no obstacle if it `is_launched` by `p2pmods run`, which has sent the node what it needs.
+        """
+        obstacle, environ = self._processes.explain(endpoints)
+        if private := shell_lists(environ, self.saved_settings.current()[0]):
+            self._privacy.remember([private])
+        if obstacle is None or is_launched:
+            return None
+        if obstacle is not Obstacle.USER:  # Another user's projects and credentials are none of the node's business.
+            self.last_uninspected = {"at": time.time(), "cause": obstacle.value, "hint": obstacle_advice(obstacle)}
+        return obstacle
 
     async def _open(self, process: Process, run_session: Session | None, node: SocketAddress) -> Session | None:
         """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any.
@@ -225,7 +267,7 @@ class GoSessions:
         if found is None:
             return None
         session, command, program, editor = found
-        session.falls_back = has_fallback(command, node)
+        session.falls_back = bool(piped_urls(command.settings.get("GOPROXY", ""), node))
         await self._registry.end_finished(lambda other: other.private not in ((), session.private))
         self._registry.add(session)
         if session.private:
@@ -299,6 +341,7 @@ class GoSessions:
             if settings.get("GONOPROXY") == "none":
                 settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
+            session.has_environment = command.environment is not parent_environ
             session.private += tuple(filter(None, [lists_from_go_env(settings)]))
             # With `vcs_credentials`, the user has chosen the node's own credentials.
             if run_session is not None or not self._config.vcs_credentials:
@@ -420,6 +463,16 @@ class GoSessions:
 
         run_session.is_running, run_session.reports_failures = is_running, False
         return True
+
+
+def obstacle_advice(obstacle: Obstacle) -> str:
+    """Return what the user can do about `obstacle`."""
+    launch = f"build with `{suggest('run -- go build ./...')}`"
+    return f"log in again instead of changing the group, or {launch}" if obstacle is Obstacle.GROUP else launch
+
+
+def _may_be_go(request: Request) -> bool:
+    return request.headers.get("user-agent", "").startswith(_GO_USER_AGENTS)
 
 
 def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.fetch_result import FetchFailed, FetchResult
+    from p2pmods.projects.client_process import Obstacle
     from p2pmods.projects.limits import SessionLimits
     from p2pmods.upstream.prefix_search import PrefixSearch
     from p2pmods.upstream.proxy.client_env import ClientEnvironment
@@ -48,6 +49,7 @@ class Session:
     origin: str = ""  # the file name of `pins`, for messages and evidence
     directory: str = ""  # the real path of the directory in which an identified `go` command runs
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
+    has_environment: bool = False  # the node has read the environment of this `go` command
     is_offline: bool = False  # treat the node as offline for this command
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free
     client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
@@ -105,7 +107,7 @@ class Access:
     `strict` means that no other proxy follows this one. `is_provisional` means that the client has not been
     identified yet. `is_remote` means that the client is not treated as a command on this machine, and so never has a
     session. `token_name` is the name of its named token, or "api_token". `is_container` means that it uses the Docker
-    listener without a token.
+    listener without a token. `obstacle` says why the node could not inspect a local `go` command.
     """
 
     session: Session | None = None
@@ -115,6 +117,12 @@ class Access:
     is_public_only: bool = False
     token_name: str | None = None
     is_container: bool = False
+    obstacle: Obstacle | None = None
+
+    @property
+    def has_known_patterns(self) -> bool:
+        """Whether the node knows which paths the client treats as private."""
+        return self.session is not None and (self.session.has_environment or self.session.is_in_advance)
 
     @property
     def is_offline(self) -> bool:

@@ -101,6 +101,14 @@ class PrivacyReport(TypedDict):
     unlisted: NotRequired[str]  # the patterns in GOPRIVATE that the `private` setting omits
 
 
+class UninspectedReport(TypedDict):
+    """The latest `go` command of the node's user that the node could not inspect."""
+
+    at: float
+    cause: str  # completes "because it …"
+    hint: str
+
+
 class FailureReport(TypedDict):
     """A recent request that no source could serve."""
 
@@ -238,6 +246,7 @@ class StatusReport(TypedDict):
 
     # Only a running node reports these.
     private: NotRequired[PrivacyReport]
+    uninspected: NotRequired[UninspectedReport | None]
     share: NotRequired[ShareReport | None]
     health: NotRequired[HealthReport]
     sumdb: NotRequired[SumdbReport]

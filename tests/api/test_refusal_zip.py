@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from p2pmods.api.module_proxy_responses import refusal_zip
+from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.errors import Refused
 from p2pmods.fetch.limits import PolicyLimits
 from p2pmods.gomod.module import FileKey, FileKind
@@ -17,6 +18,7 @@ from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.projects import go_sessions
 from p2pmods.testing.upstream_faults import send
 from tests.api.test_go_sessions import go, project
+from tests.api.test_uninspected_commands import HIDDEN_GO, hidden_go
 from tests.fetch.test_upstream_block_check import MALWARE, download, let_a_day_pass, open_alarms
 from tests.polling import wait_until
 from tests.world import WIDGET
@@ -46,6 +48,32 @@ async def test_go_shows_the_rule_and_caches_no_zip(world, line):
     assert b"see SEC-142" in result.stderr
     assert not world.asked(".zip")
     assert not list(Path(f"{directory}-cache").rglob("*.zip*"))
+
+
+@pytest.mark.go
+@pytest.mark.parametrize("how", HIDDEN_GO)
+@pytest.mark.parametrize("mark", [FALLBACK_MARK, ""], ids=["marked", "saved by an earlier release"])
+async def test_a_go_that_cannot_be_inspected_gets_no_denied_version(world, monkeypatch, how, mark):
+    directory = project(world, [world.publish()])
+    env_file = world.directory / "env"
+    program = hidden_go(how, world.directory, monkeypatch)
+    async with world.node(deny=DENY, environ={"GOENV": "off" if mark else str(env_file)}) as node:
+        env_file.write_text(f"GOPROXY={with_fallback(world, node, f'{mark}|')}\n")
+        result = await go(node, directory, "build .", program=program, check=False, GOPROXY="", GOENV=str(env_file))
+    assert b"see SEC-142" in result.stderr
+    assert not world.asked(".zip")
+
+
+@pytest.mark.parametrize("token", ["", "/0123456789abcdef0123"])
+async def test_only_the_marked_url_refuses_with_a_zip_once_it_is_saved(world, token):
+    world.publish()
+    env_file = world.directory / "env"
+    async with world.node(deny=DENY, api_token=token[1:] or None, environ={"GOENV": str(env_file)}) as node:
+        env_file.write_text(f"GOPROXY={node.node.url}{token}{FALLBACK_MARK}|direct\n")
+        agent = {"User-Agent": "Go-http-client/1.1"}
+        assert (await node.get(f"{token}/{ZIP.url_path}", **agent)).status_code == 403
+        assert b"SEC-142" in (await node.get(f"{token}{FALLBACK_MARK}/{ZIP.url_path}")).content
+        assert (await node.get(f"{FALLBACK_MARK}/{ZIP.url_path}")).status_code == (404 if token else 200)
 
 
 @pytest.mark.go

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import sys
+from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
@@ -20,7 +22,7 @@ from tests.cli.world import World
 from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
 
 pytestmark = pytest.mark.go
@@ -81,7 +83,7 @@ def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(g
     go.run("swarm", "leave", "office")
     assert (go.values["GONOPROXY"], PROXY in go.values["GOPROXY"]) == ("p2pmods", False)
     assert "no team needs strict mode" in go.run("swarm", "leave", "lab")
-    assert go.values == {"GOPROXY": f"http://127.0.0.1:9|{PROXY}"}
+    assert go.values == {"GOPROXY": f"http://127.0.0.1:9/with-fallback|{PROXY}"}
     assert "GOPRIVATE" in go.history[0]
     assert not any("GONOPROXY" in values and PROXY in values["GOPROXY"] for values in go.history)
     go.run("setup", "--undo")
@@ -246,3 +248,68 @@ async def test_setup_reports_fallback_proxies_that_do_not_serve_the_checksum_dat
         done = await world.p2pmods("setup", *flags, **env, GOSUMDB=gosumdb.format(**names) or key)
     assert (done.status, "does not serve the checksum database" in done.out) == (0, is_reported), done
     assert go.values["GOPROXY"].endswith("direct") == goproxy.endswith("direct")
+
+
+@contextmanager
+def open_editor(**variables: str) -> Iterator[str]:
+    """Run a program with these variables, and yield how a message names it."""
+    command, pipe = [sys.executable, "-ISc", "print(flush=True); input()"], subprocess.PIPE
+    with subprocess.Popen(command, env={**os.environ, **variables}, stdin=pipe, stdout=pipe) as process:
+        process.stdout.readline()
+        yield f"(process {process.pid})"
+        process.communicate(b"\n")
+
+
+def test_an_open_editor_is_named_when_strict_mode_begins_and_until_it_exits(go: Go) -> None:
+    go.data.mkdir()
+    write_joined_swarms(go.data, [OFFICE])
+    with open_editor(GOPROXY=PROXY) as name, open_editor(GOPROXY=PROXY, GOENV="off") as unrelated:
+        warning = p2pmods_in_process("setup", "--strict").err
+        assert (name in warning, unrelated in warning, "private module paths" in warning) == (True, False, True)
+        assert name in go.run("status", "--verbose")
+        assert p2pmods_in_process("setup", "--strict").err == ""
+    assert "old GOPROXY" not in go.run("status", "--verbose")
+
+
+@pytest.mark.parametrize("command", ["off", "setup", "setup --undo", "swarm leave office"])
+def test_an_open_editor_is_named_when_strict_mode_ends(go: Go, command: str) -> None:
+    go.join_as_init_does(OFFICE)
+    with open_editor(GOPROXY=go.values["GOPROXY"]) as name:
+        assert "old GOPROXY" not in go.run("status", "--verbose")
+        warning = p2pmods_in_process(*command.split()).err
+        assert (name in warning, "cannot download" in warning) == (True, True)
+        assert name in go.run("status", "--verbose")
+
+
+@pytest.mark.parametrize(
+    ("variables", "leaks"),
+    [
+        ({"GOPROXY": "http://127.0.0.1:9|https://corp.example"}, True),
+        ({"GOPROXY": "corp.example"}, True),
+        ({"GOPROXY": PROXY, "GONOPROXY": "git.corp.example"}, False),
+        ({"GOPROXY": "http://127.0.0.1:9/run-abc"}, False),
+        ({"GOPROXY": "off"}, False),
+        ({"GOPROXY": "direct"}, False),
+        ({}, False),
+    ],
+)
+def test_only_a_program_that_can_reach_another_proxy_is_reported(
+    go: Go, variables: dict[str, str], leaks: bool
+) -> None:
+    go.join_as_init_does(OFFICE)
+    with open_editor(**variables) as name:
+        assert (name in go.run("status", "--verbose")) == leaks
+
+
+def test_an_older_running_node_gets_a_url_without_the_mark(go: Go, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pmods.cli.go.goproxy.find_node", lambda _: SimpleNamespace(get=lambda _: {"commands": []}))
+    go.run("setup")
+    assert go.values["GOPROXY"] == f"http://127.0.0.1:9|{PROXY}"
+
+
+def test_a_url_that_an_earlier_release_saved_stays(go: Go) -> None:
+    go.run("setup")
+    for file in (go.file, go.data / "setup.json"):
+        file.write_text(file.read_text().replace("/with-fallback", ""))
+    assert "already set up" in go.run("setup")
+    assert go.values["GOPROXY"] == f"http://127.0.0.1:9|{PROXY}"

@@ -47,7 +47,7 @@ async def test_setup_and_up_agree_on_a_free_port(world: World, env: dict[str, st
     assert goproxy(world) == planned
     with world.started("up", **env) as process:
         ready = (await trio.to_thread.run_sync(read_until, process, "ready "))[-1]
-        assert planned == f"{ready.split()[1]}|https://mirror.example"
+        assert planned == f"{ready.split()[1]}/with-fallback|https://mirror.example"
         again = await world.p2pmods("setup", **env)
         assert ("already set up" in again.out, again.err) == (True, "")
     assert (await world.p2pmods("uninstall", "--yes", **env)).status == 0
@@ -77,12 +77,12 @@ async def test_setup_adopts_the_port_of_a_node_that_was_started_with_listen(
     with world.started("up", "--listen", "127.0.0.1:0", **env) as process:
         ready = (await trio.to_thread.run_sync(read_until, process, "ready "))[-1]
         await world.p2pmods("setup", **env)
-    assert goproxy(world) == f"{ready.split()[1]}|https://mirror.example"
+    assert goproxy(world) == f"{ready.split()[1]}/with-fallback|https://mirror.example"
 
 
 async def test_a_configured_port_is_never_replaced(world: World, env: dict[str, str]) -> None:
     await world.p2pmods("setup", "--listen", "127.0.0.1:4444", **env)
-    assert goproxy(world).startswith("http://127.0.0.1:4444|")
+    assert goproxy(world).startswith("http://127.0.0.1:4444/with-fallback|")
     assert not (world.data / "listen.port").exists()
 
 

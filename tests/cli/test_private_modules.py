@@ -136,7 +136,7 @@ async def test_private_path_reaches_no_proxy_after_setup_even_if_the_node_is_dow
         await run(go_command, "env", "-w", f"GOPROXY={world.upstream.url}", f"GOPRIVATE={SECRET.path}")
         await run(sys.executable, "-m", "p2pmods", "setup")
         await run(go_command, "mod", "download", str(SECRET), str(GREET))
-        assert "GOPROXY=http://127.0.0.1:9|" in (home / "goenv").read_text()
+        assert "GOPROXY=http://127.0.0.1:9/with-fallback|" in (home / "goenv").read_text()
         assert world.upstream.requests
         assert not any("secret" in path for path in world.upstream.requests)
 

@@ -77,13 +77,13 @@ def test_no_command_shows_a_password_from_go_settings(url: str, go_command: Path
 def test_password_is_preserved_in_go_settings(go_command: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={URLS[0]}")
     assert "replace … with the credentials" in secret_free_output("setup")
-    assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
+    assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}/with-fallback|{URLS[0]}"
     commands = json.loads(secret_free_output("setup", "--print", "--json"))
     assert commands["undo"][:3] == ["p2pmods", "setup", "--undo"]
     assert p2pmods_in_process(*commands["undo"][1:]).status == 0
     assert go_env(go_command, "GOPROXY") == URLS[0]
     assert p2pmods_in_process(*commands["command"][1:]).status == 0
-    assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
+    assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}/with-fallback|{URLS[0]}"
 
 
 @pytest.mark.go

@@ -5,6 +5,7 @@ exits.
 from __future__ import annotations
 
 import json
+import random
 
 import pytest
 
@@ -12,7 +13,7 @@ from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.private_lists import PrivateLists, lists_from_go_env
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.errors import UsageError
 from p2pmods.gocmd.settings import GoSettings
@@ -108,6 +109,30 @@ def test_request_makes_a_path_public_once_no_running_command_hides_it(environ):
     privacy.record_request(PATH)
     privacy.remember([CORP])
     assert visible_to(privacy) == set(), "a later command makes it private again"
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_client_with_unknown_patterns_gets_every_pattern_that_was_ever_seen(environ, seed):
+    rng, privacy = random.Random(seed), make_privacy(environ)
+    owners = ["a.example", "b.example", "github.com/corp"]
+    paths = [f"{owner}/{name}" for owner in (*owners, "github.com/open") for name in "xy"]
+    secret = set()  # private in some shell, and not requested since by a command that is known to lack that pattern
+    ever_secret = set()
+    for _ in range(40):
+        step, path = rng.choice(["shell", "known", "unknown", "unknown", "restart"]), rng.choice(paths)
+        if step == "shell":
+            patterns = rng.sample([*owners, "*", "github.com"], rng.randint(1, 2))
+            privacy.remember([lists_from_go_env({"GOPRIVATE": ",".join(patterns)})])
+            named = {path for path in paths if path.rpartition("/")[0] in patterns}
+            ever_secret |= named
+            secret |= ever_secret if {"*"} & set(patterns) else named
+            secret |= {path for path in ever_secret if path.partition("/")[0] in patterns}
+        elif step == "restart":
+            privacy, secret = make_privacy(environ), set(ever_secret)
+        else:
+            privacy.record_request(path, step == "known")
+            secret -= {path} if step == "known" else set()
+            assert visible_to(privacy, path) == (set() if path in secret else EVERYBODY)
 
 
 def test_corporate_proxy_still_receives_its_private_paths(environ):

@@ -6,6 +6,7 @@ import contextlib
 import os
 from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -95,6 +96,7 @@ def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
         from p2pmods.store.datadir.lifecycle import handing_over
 
         context.find_root().with_resource(handing_over(data))
+    _remember_shell_patterns_later(data)
     if is_checking:
         _check_tokens(flags)
     if version_check_pending.get():
@@ -103,6 +105,15 @@ def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
 
         warn_if_node_differs(data)
     return data
+
+
+def _remember_shell_patterns_later(data: Path) -> None:
+    """Save this shell's private patterns when the command ends, because it may create `data` or start its node."""
+    context = click.get_current_context(silent=True)
+    if context is not None and any(map(os.environ.get, ("GOPRIVATE", "GONOPROXY", "GONOSUMDB"))):
+        from p2pmods.cli.shell_patterns import remember_shell_patterns
+
+        context.call_on_close(partial(remember_shell_patterns, data))
 
 
 def _check_tokens(flags: Mapping[str, object]) -> None:

@@ -61,6 +61,8 @@ _LABELS: Final = {
     "port": "Proxy port",
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
+    "programs": "Open programs",
+    "commands": "Go commands",
     "fallback": "Fallback",
     "lingering": "Lingering",
     "restart": "Changed settings",

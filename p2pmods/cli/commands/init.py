@@ -299,10 +299,11 @@ def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmRe
 def _change_go_settings(plan: Plan, config: Config, rollback: Rollback) -> list[str]:
     """Point `go` at the node, and enable the build cache if that is planned. Return warnings."""
     _, change = plan_go_settings(config, plan.teams)  # Plan again, because the node may have moved or been upgraded.
-    editor.apply(change, rollback, os.environ)
+    restart = change.restart_request()
+    editor.apply(change, rollback, os.environ, has_warned=True)
     if plan.enables_build_cache:
         build_cache.turn_on(config.data, rollback, trimpath=True)
-    return list(setup_warnings(config, change))
+    return [*([] if restart is None else [f"warning: {restart}"]), *setup_warnings(config, change)]
 
 
 def _check_node(config: Config) -> RunningNode:

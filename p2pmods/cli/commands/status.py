@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.doctor.private_route import check_private_route
+from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.refused_versions import refused_in_projects
 from p2pmods.cli.report.failures import display_name
@@ -173,6 +174,9 @@ def problems_of(report: StatusReport, data: Path) -> list[Finding]:
     if report["go"]["strict"] and lingering.is_needed(data) and not lingering.is_lingering():
         text = "`go` cannot download while you are logged out, because lingering is disabled for your account"
         findings.append(notice("lingering", text, f"run `{suggest('init')}`, or {lingering.advice('enable')}"))
+    findings[:0] = check_open_programs(data)
+    if report["api"] is not None and not any(finding.name == "commands" for finding in findings):
+        findings += check_group(data)
     if report["api"] is None and teams(report["swarms"]):
         with suppress(UserError):
             saved = read_memberships(load_settings({"data": str(data)}, show_notices=False))

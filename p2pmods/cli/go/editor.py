@@ -19,6 +19,8 @@ from enum import IntEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.go.open_programs import SavedSettings, restart_request
+from p2pmods.cli.terminal.output import warn
 from p2pmods.config import setup_record
 from p2pmods.config.broken_files import read_or_tolerate, tolerate
 from p2pmods.config.pattern_normalization import VIA_NODE
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.rollback import Rollback
     from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.problems import Problem
 
 ADDED_FILE: Final = "go-private.json"
 
@@ -125,6 +128,17 @@ class Change:
     @property
     def is_empty(self) -> bool:
         return not self.edits and self.record == self.state.record
+
+    @property
+    def file(self) -> dict[str, str]:
+        """The settings in Go's env file afterward."""
+        edited = {**self.state.file, **{edit.name: edit.value for edit in self.edits}}
+        return {name: value for name, value in edited.items() if value is not None}
+
+    def restart_request(self) -> Problem | None:
+        """Return which running programs must be restarted, if this change begins or ends strict mode."""
+        state = self.state
+        return restart_request(state.file, SavedSettings(state.env_file, self.file, self.record))
 
 
 def read_state(data: Path, environ: Mapping[str, str]) -> GoState:
@@ -230,17 +244,18 @@ def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, 
     return subtract_patterns(missing, Patterns(chosen))
 
 
-def apply(change: Change, rollback: Rollback, environ: Mapping[str, str]) -> None:
-    """Make the edits and save the records, after telling `rollback` how to undo that. Raises UserError."""
+def apply(change: Change, rollback: Rollback, environ: Mapping[str, str], *, has_warned: bool = False) -> None:
+    """Make the edits and save the records, after telling `rollback` how to undo that. Raises UserError.
+
+    The request for a restart comes first, unless the caller `has_warned` the user.
+    """
     state, data = change.state, change.state.data
     if change.is_empty and change.added == state.added:
         return
+    if not has_warned and (request := change.restart_request()) is not None:
+        warn(str(request))
     try:
-        try:
-            _require_added(data)
-        except BrokenFile as broken:
-            broken.back_up()
-            broken.path.unlink(missing_ok=True)
+        _set_aside_if_damaged(data)
         rollback.keep_go_file(state.env_file, records=[data / setup_record.FILE_NAME, data / ADDED_FILE])
         # The records must cover every edit that has been made, even if this process is killed.
         if change.record is not None and change.record != state.record:
@@ -259,6 +274,15 @@ def apply(change: Change, rollback: Rollback, environ: Mapping[str, str]) -> Non
             setup_record.delete_setup_record(data)
     except OSError as error:
         raise UserError(f"cannot change {error.filename or data}: {describe_error(error)}") from error
+
+
+def _set_aside_if_damaged(data: Path) -> None:
+    """Replace a damaged record of the added patterns with a backup of it. Raises OSError."""
+    try:
+        _require_added(data)
+    except BrokenFile as broken:
+        broken.back_up()
+        broken.path.unlink(missing_ok=True)
 
 
 def _working_go(go: Path, environ: Mapping[str, str]) -> Path:

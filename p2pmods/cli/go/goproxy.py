@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import secrets
+from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
@@ -16,7 +17,7 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.go.editor import Stage, Wanted, plan
 from p2pmods.cli.go.goprivate import hides_go_environment
 from p2pmods.config.pattern_normalization import VIA_NODE
-from p2pmods.config.self_address import SelfAddresses, without_self
+from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, without_self
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord
 from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import MalformedData, UsageError, UserError
@@ -68,7 +69,7 @@ def plan_setup(config: Config, state: GoState, teams: SharedPaths, mode: Mode) -
     earlier = old.team_patterns if old else str(state.added_patterns)
     record = SetupRecord(url, url, before, upstream, None, earlier, mode is Mode.STRICT_FOR_TEAMS)
     if mode is Mode.FALLBACK:
-        record = _with_fallback(record, config)
+        record = _with_fallback(record, config, old)
     else:
         token = (old.token if old else None) or secrets.token_hex(16)
         record = replace(record, written=f"{url}/{token}", token=token)
@@ -79,7 +80,7 @@ def plan_for_teams(config: Config, state: GoState, teams: SharedPaths) -> Change
     """Follow a change of teams. GOPROXY changes only if no team needs the strict mode that was chosen for one."""
     goproxy, record = state.file.get("GOPROXY"), state.record
     if record and state.is_strict and mode_for_teams(state, needs_strict=bool(teams.patterns())) is Mode.FALLBACK:
-        record = _with_fallback(record, config)
+        record = _with_fallback(record, config, record)
         goproxy = record.written
     return _plan(state, goproxy, record, teams)
 
@@ -100,9 +101,12 @@ def plan_removal(config: Config, state: GoState, *, everything: bool) -> Change:
     return plan(state, Wanted(goproxy, None, kept=kept))
 
 
-def _with_fallback(record: SetupRecord, config: Config) -> SetupRecord:
+def _with_fallback(record: SetupRecord, config: Config, old: SetupRecord | None) -> SetupRecord:
+    """Return `record` with the user's proxies after the node. An `old` value that lacks only the mark is kept."""
     node = f"{record.node}/{config.api_token}" if config.api_token else record.node
     written = f"{node}|{record.upstream}" if record.upstream else node
+    if record.upstream and (old is None or old.written != written) and _knows_fallback_mark(config):
+        written = f"{node}{FALLBACK_MARK}|{record.upstream}"
     return replace(record, written=written, token=None, strict_for_teams=False)
 
 
@@ -117,6 +121,14 @@ def is_node_too_old(state: GoState) -> bool:
     """Return whether the running node does not read the credentials and patterns of `go` processes."""
     node = find_node(state.data)
     return node is not None and "commands" not in node.get("status")
+
+
+def _knows_fallback_mark(config: Config) -> bool:
+    """Return whether the node that is running, or else the installed one, serves URLs with FALLBACK_MARK."""
+    with suppress(UserError):
+        node = find_node(config.data)
+        return node is None or "uninspected" in node.get("status")
+    return False
 
 
 def node_url(config: Config) -> str:
@@ -155,9 +167,8 @@ def _without_node(value: str | None, own_addresses: SelfAddresses) -> str | None
 
 def overriding_variable(change: Change, config: Config) -> str | None:
     """Return this shell's GOPROXY, without secrets, if it overrides the value in Go's env file after `change`."""
-    edited = {**change.state.file, **{edit.name: edit.value for edit in change.edits}}
     variable = os.environ.get("GOPROXY", "")
-    return redacted_value(variable, config) if variable and variable != edited.get("GOPROXY") else None
+    return redacted_value(variable, config) if variable and variable != change.file.get("GOPROXY") else None
 
 
 def require_effect(change: Change, config: Config) -> Change:

@@ -55,7 +55,7 @@ def test_setup_prepends_the_node_and_undo_removes_it(go_command: Path, env_file:
     go_env(go_command, "-w", f"GOPROXY={CORPORATE_PROXY}")
     done = p2pmods_in_process("setup")
     assert done.status == 0, done.err
-    assert go_env(go_command, "GOPROXY") == f"{NODE}|{CORPORATE_PROXY}"
+    assert go_env(go_command, "GOPROXY") == f"{NODE}/with-fallback|{CORPORATE_PROXY}"
     assert command_line("go", "env", "-w", f"GOPROXY={CORPORATE_PROXY}") in done.out
     undone = p2pmods_in_process("setup", "--undo")
     assert undone.status == 0, undone.err
@@ -74,7 +74,7 @@ def test_setup_explains_what_peers_can_see_and_download(monkeypatch: pytest.Monk
 def test_undo_unsets_a_goproxy_that_was_unset(go_command: Path, env_file: Path) -> None:
     default = go_env(go_command, "GOPROXY")
     assert p2pmods_in_process("setup").status == 0
-    assert go_env(go_command, "GOPROXY") == f"{NODE}|{default}"
+    assert go_env(go_command, "GOPROXY") == f"{NODE}/with-fallback|{default}"
     undone = p2pmods_in_process("setup", "--undo")
     assert "go env -u GOPROXY" in undone.out
     assert "GOPROXY" not in read_env_file(env_file)
@@ -133,7 +133,7 @@ def test_undo_reports_a_variable_that_overrides_the_restored_value(env_file: Pat
 def test_print_changes_nothing(go_command: Path, env_file: Path, data: Path) -> None:
     done = p2pmods_in_process("setup", "--print")
     assert done.status == 0
-    assert f"{NODE}|{go_env(go_command, 'GOPROXY')}" in done.out
+    assert f"{NODE}/with-fallback|{go_env(go_command, 'GOPROXY')}" in done.out
     assert "go env -u GOPROXY" in done.out
     strict = json.loads(p2pmods_in_process("setup", "--print", "--strict", "--json").out)
     assert strict["would_be"] == f"{NODE}/TOKEN"
