@@ -1,15 +1,55 @@
-"""Returns freed memory to the operating system."""
+"""Frees the memory that a long-running process no longer uses, and returns it to the operating system."""
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import sys
+from typing import Final
+
+MIN_GROWTH: Final = 5000  # blocks of Python's allocator, which are about 0.5 MB
+_M_ARENA_MAX: Final = -8  # from malloc.h
+
+
+class GarbageCollector:
+    """Runs a full collection whenever the objects created since this one have grown by a quarter.
+
+    Python's own collector counts allocations, and a node's thresholds leave about a million between full collections,
+    which can take weeks. Until then, a reference cycle stays if it was in use during two younger collections.
+    A collection pauses the process in proportion to the live objects, so a large node collects less often.
+    """
+
+    def __init__(self) -> None:
+        self._initial = sys.getallocatedblocks()
+        self._live = self._initial
+
+    def collect_if_due(self) -> None:
+        if self._has_grown():
+            gc.collect(1)  # Most garbage is young, and this is much quicker.
+        if self._has_grown():
+            gc.collect()
+            self._live = sys.getallocatedblocks()
+        self._live = min(self._live, sys.getallocatedblocks())
+
+    def _has_grown(self) -> bool:
+        return sys.getallocatedblocks() - self._live > max(MIN_GROWTH, (self._live - self._initial) // 4)
+
+
+def use_one_heap() -> None:
+    """Make glibc serve all threads from one heap. Call this before any thread starts.
+
+    By default it creates up to eight heaps per core, each of which keeps some free memory for good. They let threads
+    allocate in parallel, which Python's threads rarely do.
+    """
+    _call_glibc("mallopt", _M_ARENA_MAX, 1)
 
 
 def release_free_memory() -> None:
-    """Make glibc give up the free pages of its heaps, which it otherwise keeps for each thread. Blocks briefly.
+    """Make glibc give up the free pages of its heaps. Blocks briefly."""
+    _call_glibc("malloc_trim", ctypes.c_size_t(0))
 
-    Other C libraries have no such function.
-    """
-    if sys.platform == "linux" and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
-        trim(ctypes.c_size_t(0))
+
+def _call_glibc(name: str, *arguments: object) -> None:
+    """Call a function of the C library, unless that is another one, which lacks the function."""
+    if sys.platform == "linux" and (function := getattr(ctypes.CDLL(None), name, None)) is not None:
+        function(*arguments)

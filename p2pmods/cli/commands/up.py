@@ -28,6 +28,7 @@ from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
+from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
 from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.load import may_serve_remote
@@ -43,6 +44,7 @@ from p2pmods.node import run_node
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import rename, unlink
+from p2pmods.system.memory import GarbageCollector
 from p2pmods.version import installed_version
 
 if TYPE_CHECKING:
@@ -136,6 +138,7 @@ def _user_error(config: Config, group: BaseExceptionGroup, *, with_parent: bool)
 SWITCH_INTERVAL: Final = 0.0005
 # New objects between two collections. With Python's default of 700, they take 5% of a cold download's event loop.
 GC_THRESHOLD: Final = 10_000
+GC_POLL_INTERVAL: Final = 5.0  # Seconds between checks of whether a full collection is due.
 
 
 async def _main(
@@ -157,6 +160,7 @@ async def _main(
         run = partial(run_node, config, inherited=inherited, bridge_sockets=bridge_sockets, is_temporary=with_parent)
         node = cast("Node", await nursery.start(run))
         on_ready(config.listen)
+        nursery.start_soon(supervised, "garbage collection", _collect_garbage)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:
@@ -174,6 +178,13 @@ async def _main(
             discard_stderr()  # The parent command has read all that it needs.
         elif may_rewrite_lines():
             nursery.start_soon(supervised, "status line", show_live_status, node)
+
+
+async def _collect_garbage() -> None:
+    collector = GarbageCollector()
+    while True:
+        await trio.sleep_until(next_tick(GC_POLL_INTERVAL))
+        collector.collect_if_due()
 
 
 async def _wait_for_scan(node: Node) -> None:

@@ -17,6 +17,7 @@ from p2pmods.cli.service.settings import enter_service, start_record
 from p2pmods.cli.terminal.output import echo_err
 from p2pmods.errors import P2pmodsError, UserError, leaf_exceptions
 from p2pmods.httpd.inherited import launchd_listeners, listeners_from, refuse_requests, systemd_listeners
+from p2pmods.system.memory import use_one_heap
 
 if TYPE_CHECKING:
     import socket
@@ -32,6 +33,7 @@ RETRY_DELAY: Final = 10.0
 
 def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_file: Path | None) -> int:
     """Run a node until it is stopped, and return the exit status. `service_file` has the service's settings."""
+    use_one_heap()
     is_service = service_file is not None
     from_restarter = os.environ.pop(SOCKET_VARIABLE, None)
     if from_restarter is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -126,8 +125,6 @@ class StoreAdvertiser:
                         self._offer(stored)
                     if count % KEYS_PER_CHECKPOINT == 0:
                         await trio.lowlevel.checkpoint()
-                # These objects are many and long-lived. Scanning them in every collection would stall the node.
-                gc.freeze()
                 self._wake()
                 if after is None:
                     break
