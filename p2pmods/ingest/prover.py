@@ -382,6 +382,7 @@ class Prover:
         ]
         for start in range(0, len(due), self._limits.batch_size):
             await self._prove_each(due[start : start + self._limits.batch_size], state)
+        self._pinned_due = {module: at for module, at in self._pinned_due.items() if at > now}
         self._pinned_due.update({module: now + seconds for module, seconds in state.delays.items()})
 
     async def _prove_each(self, modules: Iterable[ModuleVersion], state: _Round) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -50,6 +51,12 @@ class Caller:
 
     directory: str = ""
     private: tuple[PrivateLists, ...] = ()
+
+
+@lru_cache(256)
+def _interned(caller: Caller) -> Caller:
+    """Return one object for all equal callers, because each used file keeps its caller in memory."""
+    return caller
 
 
 class UsedFiles:
@@ -163,7 +170,7 @@ class UsedFiles:
                 if (tool := find_tool(cache, target)) and self._is_first_walk((caller, tool), today):
                     new |= {(caller, need): today for need in _cached(cache, tool_files(cache, tool))}
             for project in built:
-                caller = Caller(project.real_path, project.settings.private)
+                caller = _interned(Caller(project.real_path, project.settings.private))
                 if self._is_first_walk((caller, hash(project.build)), day := _day(project.at)):
                     new |= {(caller, need): day for need in _graph_of_project(cache, project)}
         days = self._load()
@@ -201,7 +208,7 @@ def _day(at: float) -> int:
 
 
 def _caller(session: Session | None) -> Caller:
-    return Caller() if session is None else Caller(session.directory, without_goproxy(session.private))
+    return _interned(Caller() if session is None else Caller(session.directory, without_goproxy(session.private)))
 
 
 def _need(key: FileKey, h1: str | None) -> Need:

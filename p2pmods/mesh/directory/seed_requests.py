@@ -103,6 +103,7 @@ class Replication:
                 }
                 self._private_seeds &= self._records.seeds
                 self._failures = {node: n for node, n in self._failures.items() if node in self._records.seeds}
+                self._not_before = {node: at for node, at in self._not_before.items() if at > trio.current_time()}
                 for node in self.seeds():
                     is_due = self._not_before.get(node, -math.inf) <= trio.current_time()
                     if is_due and node not in self._being_served:
