@@ -15,6 +15,7 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `compiled`: `build_cache.py`.
 - `arrival`: `simultaneous_start.py`.
 - `quiet`: `idle.py`.
+- `soak`: `soak.py`.
 - `sleeper`: `suspend_resume.py`.
 
 `netns.py` builds the network, and `machines.py` runs nodes and `go` on it. `upstream.py`, `code_host.py` and

@@ -33,6 +33,7 @@ from simulations.lab import (
     replication_cost,
     server,
     simultaneous_start,
+    soak,
     suspend_resume,
     team_administration,
     team_privacy,
@@ -323,6 +324,14 @@ def _idle(options: argparse.Namespace, base: Path) -> int:
     return 0
 
 
+def _soak(options: argparse.Namespace, base: Path) -> int:
+    with open_lab(len(soak.MEMBERS), uplink_mbit=math.inf) as lab:
+        checks = soak.run(lab, base, _go(), options.checkout, options.commands, options.minutes)
+    print(_aligned(team_setup.table(checks)))
+    _write(options, [asdict(check) for check in checks])
+    return 0 if all(check.passed for check in checks) else 1
+
+
 def _build_cache(options: argparse.Namespace, base: Path) -> int:
     options.machines, options.uplink = 2, math.inf
     with (
@@ -365,6 +374,7 @@ _SCENARIOS: Final = {
     "server": _server,
     "sleeper": _suspend_resume,
     "quiet": _idle,
+    "soak": _soak,
 }
 
 
@@ -472,8 +482,10 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         default=ROOT,
         metavar="DIR",
-        help="run the p2pmods in DIR in `day` (default: this one)",
+        help="run the p2pmods in DIR in `day` or `soak` (default: this one)",
     )
+    add("--commands", type=int, default=3000, metavar="N", help="run N commands in `soak` (default: %(default)s)")
+    add("--minutes", type=float, default=60, metavar="N", help="spread `soak` over N minutes (default: %(default)s)")
     nodes = parser.add_mutually_exclusive_group()
     nodes.add_argument(
         "--older", type=Path, metavar="DIR", help="run the p2pmods checkout in DIR on some of the machines"
