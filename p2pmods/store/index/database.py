@@ -457,6 +457,7 @@ class Database:
             connection.execute("PRAGMA synchronous = NORMAL")
             connection.execute("PRAGMA fullfsync = ON")  # for macOS; see `system.files.sync`
             connection.execute("PRAGMA cell_size_check = ON")
+            connection.execute("PRAGMA cache_size = -256")  # KiB; the operating system caches the file too
             connection.execute(f"PRAGMA busy_timeout = {_BUSY_TIMEOUT * 1000:.0f}")
         except sqlite3.Error:
             connection.close()
