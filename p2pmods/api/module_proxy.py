@@ -276,7 +276,8 @@ class ModuleProxyApi:
             session.stats.record(result, pinned=pinned)
             if pinned and not result.proven:
                 self._pin(result, Pin(session.origin))
-        if not result.proven:
+        # The checksum database never verifies a team's module, so its deliveries would stay in memory.
+        if not result.proven and self._privacy.owner(result.key.module.path) is None:
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.count_served(result.source, result.size)
 
