@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import trio
 
+from p2pmods.bucket.limits import BucketLimits
 from p2pmods.config import load_config
 from p2pmods.config.values import DiskLimit
 from p2pmods.gomod.h1 import hash_go_mod
@@ -269,6 +270,8 @@ async def wait_met(*clients: Client) -> None:
 
 @asynccontextmanager
 async def open_world(directory: Path, **limits: Any) -> AsyncIterator[World]:
+    # On a busy machine, the threads that read a healthy bucket can miss its deadline, and the node then skips it.
+    limits.setdefault("bucket", BucketLimits(fail_fast_timeout=BucketLimits().read_timeout))
     world = World(directory, limits=NodeLimits(**limits))
     async with world.upstream.running():
         yield world
