@@ -76,7 +76,7 @@ class GoProcesses:
         if user != os.geteuid():
             return Obstacle.USER, {}
         process = self._owner(endpoints, inode, _go_pids())
-        if process is None and any(map(_has_other_group, _go_pids())):  # Searching all processes would be in vain.
+        if process is None and any(map(_has_other_group, _go_pids())):  # A search of all processes would fail too.
             return Obstacle.GROUP, {}
         process = process or self._owner(endpoints, inode, reversed(psutil.pids()))
         if process is None:

@@ -36,13 +36,15 @@ def check_docker_firewall(config: Config, port: int | None) -> Iterator[Finding]
         yield skipped(_NAME, f"not checked (ufw is off; any other firewall must allow {needed})")
         return
     changed_at = max(_modified_at(docker.UFW_DIRECTORY / name) for name in _UFW_FILES)
-    unseen = [name for name in names if _modified_at(docker.connection_marker(config.data, name, port)) <= changed_at]
-    if set(existing).isdisjoint(unseen):
+    untested = [
+        name for name in names if _modified_at(docker.connection_marker(config.data, name, port)) <= changed_at
+    ]
+    if set(existing).isdisjoint(untested):
         yield passed(_NAME, "containers have connected since ufw's rules last changed")
         return
-    text = f"ufw may block containers on {' and '.join(unseen)}: none has connected since its rules last changed"
-    rules = " && ".join(f"sudo ufw allow in on {quoted(name)} to any port {port} proto tcp" for name in unseen)
-    severity = failed if unseen == names else notice
+    text = f"ufw may block containers on {' and '.join(untested)}: none has connected since its rules last changed"
+    rules = " && ".join(f"sudo ufw allow in on {quoted(name)} to any port {port} proto tcp" for name in untested)
+    severity = failed if untested == names else notice
     yield severity(_NAME, text, f"run `{rules}`, then build once without `--network host`")
 
 
