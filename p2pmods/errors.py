@@ -7,13 +7,15 @@ text, such as an upstream's response or a name in a zip, must go through `printa
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from p2pmods.problems import HINT, Problem
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+E = TypeVar("E", bound="P2pmodsError")
 
 _MAX_URL_LENGTH: Final = 4096
 _MAX_HINTS: Final = 8  # that are printed for one message
@@ -68,6 +70,13 @@ def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
             yield from leaf_exceptions(inner)
     else:
         yield error
+
+
+def detached(error: E) -> E:
+    """Return a copy of `error` to cache. The original's traceback and causes keep the whole request in memory."""
+    copy = type(error).__new__(type(error), *error.args)
+    vars(copy).update(vars(error))
+    return copy
 
 
 def problem_of(error: BaseException) -> Problem:

@@ -276,10 +276,13 @@ class ModuleProxyApi:
             session.stats.record(result, pinned=pinned)
             if pinned and not result.proven:
                 self._pin(result, Pin(session.origin))
-        # The checksum database never verifies a team's module, so its deliveries would stay in memory.
-        if not result.proven and self._privacy.owner(result.key.module.path) is None:
+        if not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.count_served(result.source, result.size)
+
+    def _may_be_verified(self, path: str) -> bool:
+        """Return false for a team's private module. Any other path may be private only while one command runs."""
+        return self._privacy.owner(path) is None or self._privacy.may_ask_sumdb(path)
 
     def _audit(self, result: FetchResult, access: Access) -> None:
         """Log which token caused a download or received a file that may be private."""

@@ -15,7 +15,7 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData, StoreError, ZipRefused
+from p2pmods.errors import MalformedData, StoreError, ZipRefused, detached
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.corruption_checks import check_file
@@ -111,7 +111,7 @@ class PinnedFiles:
             finally:
                 os.close(descriptor)
         if isinstance(entry[2], Exception):
-            raise entry[2].with_traceback(None)
+            raise detached(entry[2])
         return entry[2], fingerprint
 
     def find_damage(self, file: StoredFile) -> str | None:
@@ -264,4 +264,4 @@ def _check_or_error(key: FileKey, size: int, descriptor: int) -> CheckedFile | M
     try:
         return check_file(key, size, descriptor)
     except (MalformedData, ZipRefused) as error:
-        return error
+        return detached(error)

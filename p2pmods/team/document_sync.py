@@ -27,7 +27,7 @@ from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.joined_swarms import new_secret
 from p2pmods.config.values import parse_address
-from p2pmods.errors import MalformedData, PeerError, PeerRefused, UserError, problem_of
+from p2pmods.errors import MalformedData, PeerError, PeerRefused, UserError, detached, problem_of
 from p2pmods.mesh.links.pool import Trial
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.identity.swarm import entrance
@@ -332,7 +332,7 @@ class DocumentSync:
         except PeerError as error:
             is_credible = node in self.document.current.members or not self.document.current.entries
             if isinstance(error, PeerRefused) and error.code in (NOT_READY, REJECTED) and is_credible:
-                self.refusals[node] = error
+                self.refusals[node] = detached(error)
             return str(error.reason)
         if not self.document.current.entries:
             return "it is not a member, or has an outdated document"

@@ -118,3 +118,10 @@ async def test_uses_of_a_withheld_project_stay_unknown_if_the_project_list_is_lo
     (tmp_path / "projects.json").unlink()
     laptop.restart()
     assert laptop.announced() == set()
+
+
+async def test_files_of_one_directory_share_their_caller(tmp_path):
+    laptop = Laptop(tmp_path)
+    for number in range(3):
+        await laptop.serve(number, "a")
+    assert len({id(caller) for caller, _ in laptop.used.recent()}) == 1

@@ -22,3 +22,49 @@ print(resident() / before)
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can release free pages on request")
 def test_free_pages_between_blocks_in_use_are_released():
     assert float(subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, check=True).stdout) < 0.5
+
+
+# Each request's cycle is in use during a young collection, which leaves it to a full one.
+COLLECTOR_SCRIPT = """
+import gc, sys
+from p2pmods.system.memory import GarbageCollector
+gc.disable()
+full = []
+gc.callbacks.append(lambda phase, info: phase == "stop" and info["generation"] == 2 and full.append(None))
+start = sys.getallocatedblocks()
+collector = GarbageCollector()
+live = [[] for _ in range(int(sys.argv[1]))]
+peak = 0
+for _ in range(200):
+    cycle = [[] for _ in range(1000)]
+    cycle.append(cycle)
+    gc.collect(1)
+    collector.collect_if_due()
+    peak = max(peak, sys.getallocatedblocks() - start - len(live))
+print(peak, len(full))
+"""
+
+HEAPS_SCRIPT = """
+import ctypes, threading
+from p2pmods.system.memory import use_one_heap
+use_one_heap()
+barrier = threading.Barrier(5)
+for _ in range(4):
+    threading.Thread(target=lambda: (bytearray(10_000), barrier.wait())).start()
+barrier.wait()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.parametrize(("live", "max_garbage", "max_collections"), [(0, 10_000, 50), (200_000, 60_000, 6)])
+def test_old_garbage_stays_in_proportion_and_a_large_heap_is_collected_rarely(live, max_garbage, max_collections):
+    done = subprocess.run([sys.executable, "-c", COLLECTOR_SCRIPT, str(live)], capture_output=True, check=True)
+    garbage, collections = map(int, done.stdout.split())
+    assert garbage < max_garbage
+    assert collections < max_collections
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has a heap for each thread")
+def test_threads_share_one_heap():
+    done = subprocess.run([sys.executable, "-c", HEAPS_SCRIPT], capture_output=True, text=True, check=True)
+    assert done.stderr.count("Arena ") == 1

@@ -27,6 +27,7 @@ from p2pmods.errors import (
     StoreError,
     SumdbError,
     Unavailable,
+    detached,
 )
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
@@ -79,7 +80,7 @@ class PeerMetadataCache:
         self._peer_fetcher = peer_fetcher
         self._clock = clock
         self._monotonic = monotonic
-        self._not_found: BoundedDict[FileKey, tuple[float, FetchFailed]] = BoundedDict(
+        self._not_found: BoundedDict[FileKey, tuple[float, NotFound]] = BoundedDict(
             self._limits.max_not_found_entries
         )
         self._singleflight: Singleflight[FetchResult] = Singleflight(nursery, FetchFailed)
@@ -121,7 +122,7 @@ class PeerMetadataCache:
         """
         not_found = self._not_found.get(key)
         if not_found is not None and self._monotonic() < not_found[0] + self._limits.not_found_ttl:
-            raise not_found[1].with_traceback(None)
+            raise FetchFailed(str(key), failure_verdict([not_found[1]]), [not_found[1]])
         if len(self._singleflight) >= self._limits.max_in_flight:
             busy = Unavailable("upstream", "too many fetches on behalf of peers")
             raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, [busy])
@@ -143,10 +144,9 @@ class PeerMetadataCache:
         except (SourceError, MalformedData) as error:
             log.debug("fetch on behalf of a peer failed", file=str(key), reason=str(error))
             cause = error if isinstance(error, SourceError) else Unavailable("upstream", str(error))
-            failure = FetchFailed(str(key), failure_verdict([cause]), [cause])
             if isinstance(cause, NotFound):
-                self._not_found[key] = self._monotonic(), failure
-            raise failure from error
+                self._not_found[key] = self._monotonic(), detached(cause)
+            raise FetchFailed(str(key), failure_verdict([cause]), [cause]) from error
 
     async def _from_module_cache(self, key: FileKey) -> tuple[bytes, Source] | None:
         path = None if self._module_cache is None else self._module_cache.find(key)
