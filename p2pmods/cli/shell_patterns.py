@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.cli.client.settings_and_store import load_settings
+from p2pmods.config.load import load_config
 from p2pmods.config.privacy import Privacy, read_saved_lists
 from p2pmods.config.private_lists import shell_lists
 from p2pmods.errors import P2pmodsError
@@ -32,6 +32,6 @@ def remember_shell_patterns(data: Path) -> None:
         if any(saved.narrowed() == lists for saved in read_saved_lists(data)):
             return
         if not is_locked(data):
-            Privacy(load_settings({"data": str(data)}, show_notices=False), go).remember([lists])
+            Privacy(load_config({"data": str(data)}, os.environ, lambda: None), go).remember([lists])
         elif (node := find_node(data)) is not None:
             open_session(node, None, None, [lists]).end()

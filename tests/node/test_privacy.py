@@ -79,9 +79,11 @@ async def test_formerly_private_module_is_verified_once_it_is_requested_as_publi
     async with open_world(tmp_path) as world, world.node(environ=environ) as node:
         world.publish(SECRET)
         await cache_unverified(node)
+        await node.get(f"/{SECRET.path}/@v/list")  # The patterns of this client are unknown.
         await node.control("POST", "prove", {"modules": [str(SECRET)]})
         assert world.asked("lookup/git.corp") == 0
-        await node.get(f"/{SECRET.path}/@v/list")
+        session = await node.control("POST", "sessions", {})
+        await node.get(f"/{session['token']}/{SECRET.path}/@v/list")
         assert (await node.control("POST", "prove", {"modules": [str(SECRET)]}))["unproven"] == 0
         assert world.asked("lookup/git.corp") == 1
 
