@@ -79,7 +79,7 @@ def test_committed_files_survive_a_restart(data: Path, store: Store) -> None:
 def test_ctime_is_ignored_on_windows(data: Path, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     stored = put(store, key("zip"))
     store.close()
-    stored.path.chmod(0o400)  # Change the ctime, as if lstat and fstat disagreed.
+    stored.path.chmod(0o700)  # Change the ctime, as if lstat and fstat disagreed.
     monkeypatch.setattr(fs, "HAS_CTIME", False)
     reopened = Store.open(data, limits=StoreLimits())
     assert read(reopened, key("zip")) == content_of(key("zip"))
