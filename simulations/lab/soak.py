@@ -14,11 +14,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import count
+from mmap import PAGESIZE
+from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Final
+from statistics import median
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from simulations.bench.children import BenchFailed
-from simulations.bench.process_usage import read_usage
 from simulations.bench.workspace import python
 from simulations.lab.day.catalog import GO_LINE, go_source, synthetic_catalog
 from simulations.lab.day.site import copy_checkout, copy_go
@@ -31,7 +33,6 @@ from simulations.lab.workstation import TEAM, Workstation
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from concurrent.futures import Executor
-    from pathlib import Path
 
     from simulations.lab.day.catalog import Catalog
     from simulations.lab.netns import Lab
@@ -40,12 +41,22 @@ MEMBERS: Final = ("ada", "bob", "cy")
 MAX_GROWTH: Final = 2.0  # MiB in the second half
 MAX_IDLE: Final = 95.0  # MiB after IDLE_DURATION
 IDLE_DURATION: Final = 120.0  # seconds
-STAGES: Final = 20  # The memory is measured after each.
+STAGES: Final = 20  # The memory of a stage is the median of its rounds.
 _PATTERN: Final = "git.corp.example"
 _LIBRARY: Final = f"{_PATTERN}/lib"
 _PROJECTS: Final = 6
 _REPEATED_DOWNLOADS: Final = 6  # in each round, of versions from any round so far
 _P2PMODS: Final = shlex.join(python("-m", "p2pmods"))
+
+
+class _Memory(NamedTuple):
+    """A node's memory in MiB. `anonymous` omits the pages of files, which the kernel may drop and so hide growth."""
+
+    resident: float
+    anonymous: float
+
+    def __str__(self) -> str:
+        return f"{self.resident:.1f} MiB ({self.anonymous:.1f} anonymous)"
 
 
 class _Member(Workstation):
@@ -54,12 +65,14 @@ class _Member(Workstation):
     def settings(self) -> dict[str, str]:
         return {**super().settings(), "P2PMODS_LOG": "info"}
 
-    def resident(self) -> float:
-        """Return the resident memory, in MiB, of the node that `node_pid` names."""
-        usage = read_usage(self.node_pid)
-        if usage is None:
-            raise BenchFailed(f"{self.name}'s node has exited")
-        return usage.resident / (1 << 20)
+    def memory(self) -> _Memory:
+        """Measure the node that `node_pid` names."""
+        try:
+            pages = Path(f"/proc/{self.node_pid}/statm").read_text().split()
+        except OSError as error:
+            raise BenchFailed(f"{self.name}'s node has exited") from error
+        resident, from_files = (int(number) * PAGESIZE / (1 << 20) for number in pages[1:3])
+        return _Memory(resident, resident - from_files)
 
 
 class _Work:
@@ -136,18 +149,20 @@ def run(lab: Lab, base: Path, go: Path, checkout: Path, commands: int, minutes: 
             members.append(_Member(host, base / name, go, environ, checkout))
         _create_team(members)
         measured = members[:2]
-        sizes = {member: [member.resident()] for member in measured}
+        sizes = {member: [member.memory()] for member in measured}
         work = _Work(lab, members, catalog)
         started = time.monotonic()
         for stage in range(1, STAGES + 1):
+            samples = []
             # The upstream restarts in each stage, because a process of the lab may run for only an hour.
             with running_upstream(lab, catalog.modules, environ), ThreadPoolExecutor(1) as background:
                 while len(work.commands) < commands * stage / STAGES:
                     work.do_round(background)
+                    samples.append({member: member.memory() for member in measured})
                     time.sleep(max(started + 60 * minutes * len(work.commands) / commands - time.monotonic(), 0))
             for member in measured:
-                sizes[member].append(member.resident())
-            shown = ", ".join(f"{member.name} {sizes[member][-1]:.1f} MiB" for member in measured)
+                sizes[member].append(_median([sample[member] for sample in samples] or [member.memory()]))
+            shown = ", ".join(f"{member.name} {sizes[member][-1]}" for member in measured)
             elapsed = (time.monotonic() - started) / 60
             print(f"lab: {elapsed:.0f} min, {len(work.commands)} commands: {shown}", file=sys.stderr, flush=True)
         time.sleep(IDLE_DURATION)
@@ -172,18 +187,20 @@ def _write_module(directory: Path, path: str, source: str) -> None:
     (directory / "source.go").write_text(source)
 
 
-def _judge(member: _Member, sizes: Sequence[float]) -> list[Check]:
-    """Return the results for a node that had these `sizes` at the start and after each stage, and is now idle."""
-    growth = sizes[-1] - sizes[STAGES // 2]
-    idle = member.resident()
+def _median(samples: Sequence[_Memory]) -> _Memory:
+    return _Memory(median(item.resident for item in samples), median(item.anonymous for item in samples))
+
+
+def _judge(member: _Member, sizes: Sequence[_Memory]) -> list[Check]:
+    """Return the results for a node that had these `sizes` at the start and in each stage, and is now idle."""
+    middle = sizes[STAGES // 2]
+    growth = max(sizes[-1].resident - middle.resident, sizes[-1].anonymous - middle.anonymous)
+    idle = member.memory()
+    is_flat = growth < MAX_GROWTH
+    is_small = idle.resident <= MAX_IDLE
     name = member.name
     return [
-        Check.of(f"{name}: MiB at the start", f"{sizes[0]:.1f}", "", passed=True),
-        Check.of(
-            f"{name}: MiB added in the second half",
-            f"{growth:.1f}",
-            f"under {MAX_GROWTH:g}",
-            passed=growth < MAX_GROWTH,
-        ),
-        Check.of(f"{name}: MiB when idle afterward", f"{idle:.1f}", f"at most {MAX_IDLE:g}", passed=idle <= MAX_IDLE),
+        Check.of(f"{name}: at the start", sizes[0], "", passed=True),
+        Check.of(f"{name}: added in the second half", f"{growth:.2f} MiB", f"under {MAX_GROWTH:g}", passed=is_flat),
+        Check.of(f"{name}: idle afterward", idle, f"at most {MAX_IDLE:g}", passed=is_small),
     ]
