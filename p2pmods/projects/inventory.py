@@ -60,7 +60,7 @@ class Inventory:
 
     def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
         """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
-        rows = filter(None, (self._store.file_rows.get(need.key) for need in needs if need.is_zip))
+        rows = filter(None, (self._store.file_rows.get(need.key, is_scan=True) for need in needs if need.is_zip))
         return sum(row.size for row in rows if row.source.at > at and row.source.kind is not SourceKind.MODULE_CACHE)
 
     def trim(self, needed: int) -> None:
@@ -95,6 +95,6 @@ class Inventory:
         if not need.h1 or self.is_refused(need.name):
             return None
         key, store = need.key, self._store
-        row = store.file_rows.get(key)
+        row = store.file_rows.get(key, is_scan=True)
         size = row.size if row and row.h1 == need.h1 else store.pinned.size(key, need.h1)
         return None if size is None else KeptFile(size, False)

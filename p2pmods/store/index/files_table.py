@@ -93,8 +93,9 @@ class FileRows:
         # Called after each write, in the writing thread.
         self.watchers: tuple[Callable[[Iterable[FileKey]], None], ...] = ()
 
-    def get(self, key: FileKey, *, in_module_cache: bool = False) -> StoredFile | None:
-        if in_module_cache:
+    def get(self, key: FileKey, *, in_module_cache: bool = False, is_scan: bool = False) -> StoredFile | None:
+        """Return the row of `key`. Set `is_scan` when reading many rows, so that they do not stay in memory."""
+        if in_module_cache or is_scan:
             return self._read(key, in_module_cache)
         as_of = self._database.writes
         if as_of != self._recent_as_of or len(self._recent) >= MAX_CACHED_ROWS:
