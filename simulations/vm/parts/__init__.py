@@ -1,0 +1,31 @@
+"""The checks, in parts that can also run alone.
+
+Each user has a role: ada is the main user, bob may not enable lingering, cy starts without a team, and eva upgrades.
+In a whole run, ada's node has been through all the earlier parts, as on a real workstation.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from simulations.vm.parts import clients, containers, server, service
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from simulations.vm.office import Office
+
+PARTS: Final[dict[str, Callable[[Office], None]]] = {
+    "users": service.users,
+    "service": service.service,
+    "logout": service.logout,
+    "newgrp": clients.newgrp,
+    "sandbox": clients.sandbox,
+    "editor": clients.editor,
+    "containers": containers.containers,
+    "reboot": containers.reboot,
+    "uninstall": service.uninstall,
+    "upgrade": service.upgrade,
+    "server": server.server,
+    "compose": server.compose,
+}
