@@ -368,7 +368,8 @@ async def test_private_path_is_never_sent_to_a_home(world: World, cluster: Clust
 
 async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, cluster: Cluster) -> None:
     world.publish()
-    bob = await cluster.start("bob")
+    environ = {"HTTPS_PROXY": "http://127.0.0.1:9"}  # Version control must not look up the module's host.
+    bob = await cluster.start("bob", environ=environ)
     await join(bob, swarm=TEAM)
     for _ in range(2):
         for suffix in ("@v/list", "@latest", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
@@ -376,9 +377,11 @@ async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, c
         await bob.get(f"/sumdb/sum.example.org/lookup/{WIDGET}")
         assert world.asked("widget") == 0
         await cluster.stop(bob)
-        bob = await cluster.start("bob")
+        bob = await cluster.start("bob", environ=environ)
     await bob.control("DELETE", "swarms/office")
-    assert (await bob.file(WIDGET, "zip")).status_code == 200
+    assert (await bob.file(WIDGET, "zip")).status_code != 200, "this client may still have the team's pattern"
+    session = await bob.control("POST", "sessions", {})
+    assert (await bob.get(f"/{session['token']}/{WIDGET.path}/@v/v1.0.0.zip")).status_code == 200
 
 
 async def test_private_setting_of_a_command_blocks_sharing_while_it_runs(world: World, cluster: Cluster) -> None:
