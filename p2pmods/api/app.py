@@ -137,7 +137,7 @@ class App:
 
     def describe(self, path: str, headers: Headers) -> tuple[str, str | None]:
         """Return `path` without anything that may be a token, and the name of the request's token, for logs."""
-        candidate, rest = _split_token(_MARK.sub(r"\1", path, count=1))
+        candidate, rest = _split_token(_without_mark(path))
         secrets = filter(None, (candidate, sent_secret(headers)))
         access = next(filter(None, map(self._authenticator.find, secrets)), None)
         return rest or "/", None if access is None else access.token_name
@@ -211,8 +211,8 @@ class App:
                     )
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
-        """Return the request's access, or None if it lacks a valid credential, and the path without its token."""
-        path = _MARK.sub(r"\1", path, count=1)
+        """Return the request's access, or None if it lacks a valid credential, and the path without its prefixes."""
+        path = _without_mark(path)
         candidate, rest = _split_token(path)
         is_remote = not self._is_main or self._authenticator.is_remote(headers)
         if candidate:
@@ -223,6 +223,11 @@ class App:
         if self._listener is Listener.DOCKER and "authorization" not in headers:
             return CONTAINER, path
         return self._authenticator.access(headers, None if is_remote else self._default_access), path
+
+
+def _without_mark(path: str) -> str:
+    """Return `path` without FALLBACK_MARK, but with any token that precedes it."""
+    return _MARK.sub(r"\1", path, count=1)
 
 
 def _split_token(path: str) -> tuple[str, str]:

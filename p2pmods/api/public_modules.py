@@ -27,7 +27,7 @@ import trio
 
 from p2pmods.api.authentication import NETRC_HINT, unauthorized
 from p2pmods.api.module_proxy_responses import NO_STORE, failure_response, listing_response
-from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute, SumdbRoute
+from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute, SumdbRoute, module_path
 from p2pmods.api.sumdb import parse_lookup_name
 from p2pmods.concurrency.request_context import version_control
 from p2pmods.concurrency.singleflight import gather
@@ -123,7 +123,7 @@ class PublicModulesApi:
         """Respond like `ModuleProxyApi` or `SumdbApi`, but as if no private module existed."""
         if self._has_no_sumdb:
             return _forbidden(access, "no module counts as public, because this server has no checksum database")
-        if (path := _module_path(route)) is not None and not self._privacy.may_tell_peers(path):
+        if (path := _named_path(route)) is not None and not self._privacy.may_tell_peers(path):
             return _forbidden(access, "this path matches the server's patterns for private modules")
         try:
             match route:
@@ -285,7 +285,7 @@ class PublicModulesApi:
         """Report whether the path is a directory in a cached public module. A 503 would end `go`'s search for it."""
         if not await self._module_proxy.is_package_path(route):
             return False
-        for parent in module_path_prefixes(_module_path(route) or ""):
+        for parent in module_path_prefixes(_named_path(route) or ""):
             if cached := await trio.to_thread.run_sync(self._store.versions, parent):
                 return any(self._sumdb.cached_proof(ModuleVersion(parent, held.version)) for held in cached)
         return False
@@ -295,14 +295,14 @@ def _looked_up(endpoint: str) -> ModuleVersion:
     return parse_lookup_name(endpoint.removeprefix("lookup/"))
 
 
-def _module_path(route: FileRoute | ListRoute | QueryRoute | SumdbRoute) -> str | None:
+def _named_path(route: FileRoute | ListRoute | QueryRoute | SumdbRoute) -> str | None:
     """Return the module path that the request names, if any."""
     if isinstance(route, SumdbRoute):
         try:
             return _looked_up(route.endpoint).path if route.endpoint.startswith("lookup/") else None
         except NotFound:
             return None
-    return route.key.module.path if isinstance(route, FileRoute) else route.path
+    return module_path(route)
 
 
 def _hint(access: Access) -> str:

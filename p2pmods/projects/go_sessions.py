@@ -229,7 +229,8 @@ class GoSessions:
                     open_session = partial(self._open, *key, endpoints.server)
                     session = self._sessions.get(key) or await self._opening.get(key, open_session)
                 elif may_be_go:
-                    await self._registry.end_finished(lambda other: bool(other.private))  # Their `*` must not apply.
+                    # A pattern such as `*` must not block this client after the command that had it has exited.
+                    await self._registry.end_finished(lambda other: bool(other.private))
                     explain = partial(self._explain, endpoints, is_launched=run_session is not None)
                     obstacle = await trio.to_thread.run_sync(
                         explain, limiter=self._search_limiter, abandon_on_cancel=True
