@@ -7,10 +7,12 @@ import shutil
 import subprocess
 import sys
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
 
+from p2pmods.cli.doctor import running_programs
 from p2pmods.projects import client_process
 from tests.api.test_go_sessions import go, project
 from tests.cli.runner import p2pmods
@@ -87,3 +89,18 @@ async def test_a_client_that_is_not_written_in_go_is_not_reported(world):
     async with world.node() as node:
         assert (await node.get(f"/{WIDGET.path}/@v/v1.0.0.mod")).status_code == 200
         assert (await node.status())["uninspected"] is None
+
+
+async def test_a_shell_with_another_group_is_reported_before_it_runs_go(world, monkeypatch):
+    node_process = SimpleNamespace(stat=lambda: SimpleNamespace(st_uid=1000, st_gid=1000))
+    monkeypatch.setattr(running_programs, "Path", lambda _: node_process)
+
+    def findings(user, group):
+        shell = SimpleNamespace(geteuid=lambda: user, getegid=lambda: group)
+        monkeypatch.setattr(running_programs, "os", shell)
+        return [finding.text for finding in running_programs.check_group(world.directory / "node")]
+
+    async with world.node():
+        [text] = findings(1000, 999)
+        assert "newgrp" in text
+        assert findings(1000, 1000) == findings(0, 0) == []
