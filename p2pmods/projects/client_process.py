@@ -27,7 +27,7 @@ from p2pmods.httpd.socket_table import SocketAddress, client_socket
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from p2pmods.httpd.socket_table import SocketEndpoints
 
@@ -54,8 +54,10 @@ class GoProcesses:
         # searching all of them for every connection.
         self._socket_owners: BoundedDict[object, int] = BoundedDict(10_000)
 
-    def find(self, endpoints: SocketEndpoints, known_pids: Iterable[int]) -> psutil.Process | None:
+    def find(self, endpoints: SocketEndpoints, known_pids: Sequence[int]) -> psutil.Process | None:
         """Return the `go` process that is the connection's client, if any. `known_pids` are searched first."""
+        if not known_pids:  # The commands that had the remembered sockets have exited.
+            self._socket_owners.clear()
         user, inode = client_socket(endpoints)
         if user is not None and user != os.geteuid():
             return None
@@ -65,25 +67,25 @@ class GoProcesses:
                 return process
         return None
 
-    def explain(self, endpoints: SocketEndpoints) -> tuple[Obstacle | None, Mapping[str, str]]:
-        """Return why `find` rejects a client that is written in Go, and its environment if that can be read.
+    def explain(self, endpoints: SocketEndpoints) -> tuple[Obstacle | None, psutil.Process | None]:
+        """Return why `find` rejects a client that is written in Go, and its process if that can be found.
 
         The obstacle is None if the client has exited, or the system does not say who owns a socket.
         """
         user, inode = client_socket(endpoints)
         if not inode:
-            return None, {}
+            return None, None
         if user != os.geteuid():
-            return Obstacle.USER, {}
+            return Obstacle.USER, None
         process = self._owner(endpoints, inode, _go_pids())
         if process is None and any(map(_has_other_group, _go_pids())):  # A search of all processes would fail too.
-            return Obstacle.GROUP, {}
+            return Obstacle.GROUP, None
         process = process or self._owner(endpoints, inode, reversed(psutil.pids()))
         if process is None:
-            return Obstacle.HIDDEN if client_socket(endpoints)[1] else None, {}
+            return Obstacle.HIDDEN if client_socket(endpoints)[1] else None, None
         with suppress(*PROCESS_ERRORS):
-            return Obstacle.NAME if is_same_user_and_namespace(process) else Obstacle.SANDBOX, _environment(process)
-        return None, {}
+            return Obstacle.NAME if is_same_user_and_namespace(process) else Obstacle.SANDBOX, process
+        return None, None
 
     def _owner(self, endpoints: SocketEndpoints, inode: int | None, pids: Iterable[int]) -> psutil.Process | None:
         """Return the process among `pids` that has the client's socket."""
@@ -119,7 +121,7 @@ def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]
 
     `fallback_environ` is used if the operating system hides the environment, as macOS may.
     """
-    environment = _environment(process) or fallback_environ
+    environment = read_environment(process) or fallback_environ
     with suppress(*PROCESS_ERRORS):
         # `go` applies `-C` before anything else, so the working directory already reflects it.
         directory, arguments = process.cwd(), process.cmdline()
@@ -158,13 +160,14 @@ def find_process_using_token(token: str) -> psutil.Process | None:
     for pid in psutil.pids():
         with suppress(*PROCESS_ERRORS):
             process = psutil.Process(pid)
-            environment = _environment(process) if is_same_user_and_namespace(process) else {}
+            environment = read_environment(process) if is_same_user_and_namespace(process) else {}
             if token in environment.get("GOPROXY", "") and environment.get("GO_TELEMETRY_CHILD") != "1":
                 return process
     return None
 
 
-def _environment(process: psutil.Process) -> dict[str, str]:
+def read_environment(process: psutil.Process) -> dict[str, str]:
+    """Return the process's environment, which is empty if it has exited or may not be read."""
     with suppress(*PROCESS_ERRORS):
         return process.environ()
     return {}

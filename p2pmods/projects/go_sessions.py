@@ -9,8 +9,8 @@ Identifying a process takes time, and cache hits must stay fast. A request whose
 therefore waits only briefly, and is then served under a provisional session whose counts are merged later. Any other
 request waits until the identification has finished or timed out.
 
-A command that cannot be inspected gets no session. The node then records why, and applies the private patterns of all
-earlier commands to it.
+A command that cannot be inspected is served without a session. The node then records why, and applies its private
+patterns if it can read them, and those of all earlier commands.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ from p2pmods.projects.client_process import (
     is_alive,
     parent_editor,
     piped_urls,
+    read_environment,
     read_go_command,
 )
 from p2pmods.projects.project_read_threads import ProjectReader
@@ -151,6 +152,7 @@ class GoSessions:
         self._project_reader = ProjectReader(limits)
         self._clients: WeakKeyDictionary[SocketEndpoints, Client] = WeakKeyDictionary()
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
+        self._pattern_sessions: WeakValueDictionary[Process, Session] = WeakValueDictionary()  # see `_explain`
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
         self._recent_commands: BoundedDict[object, _RecentCommand] = BoundedDict(limits.max_recent_commands)
         self._stats: WeakValueDictionary[Process, SessionStats] = WeakValueDictionary()  # of the recent commands
@@ -222,7 +224,7 @@ class GoSessions:
         try:
             with trio.move_on_after(self._limits.identify_timeout):
                 known_pids = [process.pid for (process, _), other in self._sessions.items() if not other.has_ended]
-                find = partial(self._processes.find, endpoints, reversed(known_pids))
+                find = partial(self._processes.find, endpoints, known_pids[::-1])
                 process = await trio.to_thread.run_sync(find, limiter=self._search_limiter, abandon_on_cancel=True)
                 if process is not None:
                     key = process, run_session
@@ -231,10 +233,7 @@ class GoSessions:
                 elif may_be_go:
                     # A pattern such as `*` must not block this client after the command that had it has exited.
                     await self._registry.end_finished(lambda other: bool(other.private))
-                    explain = partial(self._explain, endpoints, is_launched=run_session is not None)
-                    obstacle = await trio.to_thread.run_sync(
-                        explain, limiter=self._search_limiter, abandon_on_cancel=True
-                    )
+                    obstacle = await self._explain(endpoints, is_launched=run_session is not None)
         finally:
             if session is not None:
                 provisional.stats.merge_into(session.stats)
@@ -243,20 +242,28 @@ class GoSessions:
             client.access = replace(client.token_access, session=session or run_session, obstacle=obstacle)
             client.identified.set()
 
-    def _explain(self, endpoints: SocketEndpoints, *, is_launched: bool) -> Obstacle | None:
-        """Return and record why a `go` command cannot be inspected. Blocks.
+    async def _explain(self, endpoints: SocketEndpoints, *, is_launched: bool) -> Obstacle | None:
+        """Return and record why a `go` command cannot be inspected.
 
-        If its environment is readable, only its private patterns are taken, because those can do no harm. There is
-        no obstacle if it `is_launched` by `p2pmods run`, which has sent the node what it needs.
+        There is no obstacle if it `is_launched` by `p2pmods run`, which has sent the node what it needs.
         """
-        obstacle, environ = self._processes.explain(endpoints)
-        if private := shell_lists(environ, self.saved_settings.current()[0]):
-            self._privacy.remember([private])
+        search = partial(trio.to_thread.run_sync, limiter=self._search_limiter, abandon_on_cancel=True)
+        obstacle, process = await search(self._processes.explain, endpoints)
+        if process is not None and (private := await search(self._remember_patterns, process)):
+            # Patterns such as `*` apply only while a session has them. This one serves no other purpose.
+            session = Session(is_running=partial(is_alive, process), private=(private,))
+            self._registry.add(self._pattern_sessions.setdefault(process, session))
         if obstacle is None or is_launched:
             return None
         if obstacle is not Obstacle.USER:  # Another user's projects and credentials are none of the node's business.
             self.last_uninspected = {"at": time.time(), "cause": obstacle.value, "hint": obstacle_advice(obstacle)}
         return obstacle
+
+    def _remember_patterns(self, process: Process) -> PrivateLists:
+        """Save and return the private patterns of a process whose other settings cannot be trusted. Blocks."""
+        if private := shell_lists(read_environment(process), self.saved_settings.current()[0]):
+            self._privacy.remember([private])
+        return private
 
     async def _open(self, process: Process, run_session: Session | None, node: SocketAddress) -> Session | None:
         """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any.

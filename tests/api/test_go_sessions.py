@@ -174,7 +174,7 @@ async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(
 
 
 async def test_go_sum_is_used_even_if_the_environment_is_unreadable(world, monkeypatch):
-    monkeypatch.setattr(client_process, "_environment", lambda _: {})
+    monkeypatch.setattr(client_process, "read_environment", lambda _: {})
     async with world.node() as node:
         await go(node, project(world, [world.publish(recorded=False)]), "mod download")
         assert "pin" in [evidence["kind"] for evidence in (await node.why(WIDGET))["files"][-1]["evidence"]]

@@ -69,6 +69,16 @@ async def test_a_pattern_that_the_node_has_seen_applies_and_public_downloads_wor
     assert any(HIDDEN_GO[how] in problem["text"] for problem in problems)
 
 
+@pytest.mark.parametrize("how", ["name", "sandbox"])
+async def test_a_pattern_that_matches_everything_applies_only_while_its_command_runs(world, monkeypatch, how):
+    directory = project(world, [world.publish()])
+    async with world.node(environ=NO_NETWORK) as node:
+        run = partial(go, node, directory, program=hidden_go(how, world.directory, monkeypatch), GONOPROXY="p2pmods")
+        await run(f"mod download {SECRET}/lib@v1.0.0", check=False, GOPRIVATE="*")
+        await run("build .")
+    assert not world.asked(SECRET)
+
+
 @pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
 async def test_the_patterns_of_a_shell_that_ran_p2pmods_apply(world, is_running):
     data = world.directory / "node"
