@@ -112,7 +112,7 @@ class FileBody:
 Body = bytes | FileBody | AsyncIterator[bytes] | None
 
 
-@lru_cache(4096)  # nearly all responses have the same few headers
+@lru_cache(128)  # nearly all responses have the same few headers
 def _is_sendable(name: str, value: str) -> bool:
     return bool(_NAME.match(name) and _VALUE.match(value)) and name.lower() not in _SERVER_HEADERS
 

@@ -83,6 +83,7 @@ class ManifestVerifier:
         self._signers = signers
         self._alarms = alarms
         self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_MAX_CACHED_REPLIES)
+        # The manifests behind each expected hash, until its file has arrived.
         self._replies: BoundedDict[FileKey, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
         self._singleflight: Singleflight[tuple[SignedManifest, ...]] = Singleflight(nursery, ())
         self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
@@ -103,15 +104,14 @@ class ManifestVerifier:
         first = stored if stored is not None and self._is_trusted(stored) else None
         trusted = self._trusted_hashes(key, [] if first is None else [first])
         if not trusted:
-            replies = [
-                *([] if stored is None else [stored]),
-                *await self._query_teammates(mesh, key, is_requested, with_copies=with_copies),
-            ]
+            received = await self._query_teammates(mesh, key, is_requested, with_copies=with_copies)
+            replies = [*([] if stored is None else [stored]), *received]
             consistent = [reply for reply in replies if await self._is_consistent(reply, first, skip_kind=key.kind)]
             trusted = self._trusted_hashes(key, consistent)
             if not trusted:
                 self._raise_if_signed(key, replies, consistent)
                 return None
+            self._replies[key] = received
         if len(trusted) > 1:
             details = " and ".join(f"{h1} by {_short_ids(nodes)}" for h1, nodes in trusted.items())
             raise Refused(
@@ -130,6 +130,7 @@ class ManifestVerifier:
         matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._is_trusted(signed)]
         if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
             await self._store_best(key.module, matching)
+            self._replies.pop(key, None)
 
     async def keep_for_copy(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Keep the trusted manifest that lists `h1` with a copy of the file, unless teammates disagree about it."""
@@ -345,7 +346,7 @@ class ManifestVerifier:
             return bool(self._trusted_hashes(key, manifests.values()))
 
         await mesh.manifests.ask(module, on_reply, with_copies=with_copies)
-        replies = self._replies[key] = tuple(manifests.values())
+        replies = tuple(manifests.values())
         if report_conflicts:
             await self._broadcast_conflict(mesh, module, replies)
         return replies

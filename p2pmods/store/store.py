@@ -68,7 +68,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 
-_MAX_LOGGED_EVENTS: Final = 10_000  # refusals and private uploads remembered, so that each is logged only once
+_MAX_LOGGED_EVENTS: Final = 1000  # recent refusals and private uploads, which are not logged again
 MAX_COUNTING_SHARE: Final = 0.02  # largest fraction of time spent counting the files in the module cache
 MAX_EVIDENCE_READ_SIZE: Final = 1 << 20  # bytes; an evidence.json or a signed note typically has a few thousand
 _UPLOAD_COUNTER: Final = "given"
@@ -466,7 +466,7 @@ class Store:
             self._core.side_tables.add_refusal(RefusedFile(key, source, reason))
 
     def log_upload(self, key: FileKey, node: str) -> None:
-        """Record in the audit log, once, that a private file was uploaded in whole or in part to `node`."""
+        """Record in the audit log that a private file was uploaded to `node`, unless that was done recently."""
         if (key, node) not in self._logged_uploads:
             self._logged_uploads[key, node] = None
             self._core.audit.uploaded(key, node)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import re
 from collections import Counter
 
 import pytest
@@ -13,6 +14,7 @@ from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.policy.team_policy import parse_policy
 from p2pmods.projects.limits import SessionLimits
 from p2pmods.protocol.identity.records import open_record
+from p2pmods.upstream.vcs.errors import classify_error
 from tests.mesh.transfer.test_by_hash import command, go_sum
 from tests.polling import wait_until
 from tests.team.test_document_sync import (  # noqa: F401
@@ -105,3 +107,24 @@ async def test_deliveries_of_a_teams_modules_are_not_tracked(world, monkeypatch)
         await ann.http.put("/api/packages/-/go/upload", content=data, auth=("ann", ann.secret))
         assert (await ann.file(WIDGET, "zip")).content == data
     assert recorded == []
+
+
+async def test_deliveries_of_info_files_are_not_tracked(world, monkeypatch):
+    recorded = []
+    monkeypatch.setattr(UnprovenDeliveries, "record", lambda _self, key, _client: recorded.append(key))
+    world.publish()
+    async with world.node() as node:
+        assert (await node.file(WIDGET, "info")).status_code == 200
+    assert recorded == []
+
+
+def test_errors_from_version_control_compile_no_pattern_for_each_directory():
+    def count_patterns() -> int:
+        return sum(isinstance(item, re.Pattern) for item in gc.get_objects())
+
+    re.purge()  # A full cache would not grow.
+    before = count_patterns()
+    for number in range(50):
+        error = classify_error(f"git ls-remote in /tmp/vcs-{number}/cache: exit status 128", f"/tmp/vcs-{number}")
+        assert "git ls-remote: exit status 128" in str(error)
+    assert count_patterns() < before + 50

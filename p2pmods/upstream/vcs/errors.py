@@ -182,6 +182,7 @@ _AUTH_FAILURE: Final = re.compile(
     r"|401 unauthorized|403 forbidden|returned error: 40[13]",
     re.IGNORECASE,
 )
+_IN_DIRECTORY: Final = re.compile(r" in …[^\s:]*")
 
 
 def classify_error(text: str, directory: str, auth_advice: str = "") -> UpstreamFailed:
@@ -190,7 +191,7 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     The temporary `directory` is removed from the message. If authentication may have failed, the error carries
     `auth_advice`, which is empty if the user's credentials were in use.
     """
-    text = re.sub(rf" in {re.escape(directory)}[^\s:]*", "", text).replace(directory, "…")
+    text = _IN_DIRECTORY.sub("", text.replace(directory, "…"))
     lines = [line.strip() for line in _GO_PREFIX.sub("", text).split("\n")]
     summary = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
     message = printable(summary, _MAX_MESSAGE_CHARS) or "the `go` command failed with no error message"
