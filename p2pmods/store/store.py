@@ -328,13 +328,16 @@ class Store:
         )
         return {row.key for row in signed if not self.is_still_trusted(row)}
 
-    def indexed_copies(self, key: FileKey) -> list[StoredFile]:
+    def indexed_copies(self, key: FileKey, *, is_scan: bool = False) -> list[StoredFile]:
         """Return `rows_for(key)`, or nothing if the file is refused."""
-        return [] if self._core.marks.lookup(key) else self.rows_for(key)
+        return [] if self._core.marks.lookup(key) else self.rows_for(key, is_scan=is_scan)
 
-    def rows_for(self, key: FileKey) -> list[StoredFile]:
-        """Return the index rows of `key` in the store and the module cache. The files may never have been checked."""
-        rows = (self._core.rows.get(key), self._core.rows.get(key, in_module_cache=True))
+    def rows_for(self, key: FileKey, *, is_scan: bool = False) -> list[StoredFile]:
+        """Return the index rows of `key` in the store and the module cache. The files may never have been checked.
+
+        Set `is_scan` when reading many rows, so that they do not stay in memory.
+        """
+        rows = (self._core.rows.get(key, is_scan=is_scan), self._core.rows.get(key, in_module_cache=True))
         return [row for row in rows if row is not None and not row.synthesized]
 
     def has(self, key: FileKey) -> bool:

@@ -143,7 +143,7 @@ class StoreAdvertiser:
 
     def _refresh_file(self, key: FileKey) -> None:
         try:
-            files = self._store.indexed_copies(key) if self._policy.is_uploading else []
+            files = self._store.indexed_copies(key, is_scan=True) if self._policy.is_uploading else []
         except StoreError:
             return
         shareable = next(filter(self._policy.may_upload, files), None)
