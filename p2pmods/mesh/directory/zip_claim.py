@@ -126,7 +126,10 @@ class ClaimDriver:
 
         `visible_size` and `pause` are reported to the homes; see `OwnedLease.progress`.
         """
-        self._machine.progress(size, visible_size, pause, now=trio.current_time())
+        now = trio.current_time()
+        self._machine.progress(size, visible_size, pause, now=now)
+        if self._machine.next_timer(now=now) <= now:
+            self.wake()
 
     def release_if_gate_closes(self, lease: OwnedLease, gate: StreamingGate) -> None:
         """Release the lease as soon as it is clear that peers may not read the zip. The download itself continues."""

@@ -155,7 +155,11 @@ class OwnedLease:
         `received` is the number of bytes that peers may be told about. For the next `limited` seconds, peers should
         keep waiting even if they get no data: either the upstream is throttling this node, or the zip cannot be
         shared until it is complete.
+
+        A renewal is due at once when the zip turns out to be large, because the homes then refer more claimants.
         """
+        if self._received < PIECE_THRESHOLD <= received:
+            self._renew_at = now
         self._received, self._limited_until = min(received, MAX_ZIP_SIZE), now + limited
 
     def renewals(self, *, now: float) -> list[Tell]:

@@ -264,3 +264,15 @@ async def test_failure_of_a_replaced_source_is_not_blamed_on_the_next() -> None:
     with claim.trying(await claim.next_source()):
         raise PeerError("", "gone")
     assert len(lost) == 1
+
+
+@pytest.mark.parametrize("is_due", [True, False])
+async def test_progress_runs_the_timers_only_if_one_has_become_due(nursery: trio.Nursery, is_due: bool) -> None:
+    harness = ClaimHarness(nursery)
+    harness.run()
+    await wait_all_tasks_blocked()
+    harness.machine.actions["handle_timer"] = [NOTICE]
+    harness.machine.timer = trio.current_time() if is_due else math.inf
+    harness.claim.progress(1 << 20, 1 << 20, 0.0)
+    await wait_all_tasks_blocked()
+    assert harness.directory.notifications == [NOTICE] * is_due

@@ -158,6 +158,16 @@ def test_a_granted_lease_is_renewed_at_all_homes_every_two_seconds() -> None:
     assert of_type(Tell, ann.wait(2))[0].message.received == MAX_ZIP_SIZE
 
 
+def test_homes_learn_at_once_that_the_zip_is_large() -> None:
+    ann = ClaimDriver()
+    ann.answer(Grant(terms()))
+    renewals = []
+    for size in (PIECE_THRESHOLD - 1, PIECE_THRESHOLD, 2 * PIECE_THRESHOLD):
+        ann.claim.progress(size, size, now=ann.now)
+        renewals += [tell.message.received for tell in of_type(Tell, ann.wait(0.1))]
+    assert renewals == [PIECE_THRESHOLD] * 3
+
+
 # Homes that do not help.
 
 
