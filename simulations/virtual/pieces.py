@@ -125,9 +125,8 @@ class Pieces:
         for transfer in due:
             transfer.advance(now)
         for source in [source for source in self.sources.values() if source.due <= now]:
-            for node, stream in source.followers.items():
-                while news := source.offer.announcements(node, now=now):
-                    self.streams.send(stream, b"".join(map(pack_announcement, news)))
+            for stream in source.followers.values():
+                self._announce(source, stream, now)
             source.due = max(source.offer.next_timer(), now) + ANNOUNCE_DELAY
         return bool(due)
 
@@ -224,8 +223,13 @@ class Pieces:
 
         back = self.follow(peer, offer.pieces, on_news, lambda *_: None) if offer.distribution is not None else None
         source.followers[peer], stream.on_end = stream, ended
+        self._announce(source, stream, now)
         source.changed(now)
         source.on_follower(peer)
+
+    def _announce(self, source: _Source, stream: IncomingStream, now: float) -> None:
+        while news := source.offer.announcements(stream.peer, now=now):
+            self.streams.send(stream, b"".join(map(pack_announcement, news)))
 
     def _begin(self, turns: list[IncomingStream], now: float) -> None:
         for stream in turns:
@@ -283,13 +287,12 @@ class Transfer:
         self._machine = PieceDownloadSession(
             host.member.id, self._list, buffer, received, host.add_record, rng, pieces.receiving
         )
-        self._source = _Source(self._machine.offer, self._add)
+        self._source = _Source(self._machine.offer, self._follow_back)
         self._neighbors: dict[str, OutgoingStream] = {}
         self._requests: dict[int, OutgoingStream] = {}
         pieces.add(self._source, now)
         pieces.transfers[self] = None
-        for node in providers:
-            self._machine.add(node)
+        self._machine.add_sources(providers)
 
     def advance(self, now: float) -> None:
         machine = self._machine
@@ -317,8 +320,8 @@ class Transfer:
         for stream in [*self._neighbors.values(), *self._requests.values()]:
             self._streams.quit(stream, now)
 
-    def _add(self, node: str) -> None:
-        self._machine.add(node)
+    def _follow_back(self, node: str) -> None:
+        self._machine.follow_back(node)
         self.due = -math.inf
 
     def _drop(self, node: str, now: float) -> None:
@@ -344,7 +347,6 @@ class Transfer:
         node, numbers = request.node, iter(range(request.first, request.first + request.count))
 
         def on_data(data: bytes, now: float) -> None:
-            self.due = now
             try:
                 for useless in self._machine.arrived(node, next(numbers), data, now=now):
                     self._streams.quit(self._requests[id(useless)], now)
@@ -353,6 +355,8 @@ class Transfer:
                 self._streams.quit(self._requests[id(request)], now)
                 self._drop(node, now)
             self._source.changed(now)
+            if self._machine.picker.is_complete:  # Otherwise, there is nothing new to request until this one ends.
+                self.due = now
 
         def on_end(code: int, now: float) -> None:
             self.due = now

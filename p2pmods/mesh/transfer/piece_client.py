@@ -217,10 +217,9 @@ class _PieceTransfer:
         self._is_aborted = False
 
     async def download(self, sources: Sequence[str]) -> list[str]:
-        self._source.on_follower = self._add
+        self._source.on_follower = self._follow_back
         self._client.piece_sources.add(self._source)
-        for node in sources:
-            self._machine.add(node)
+        self._machine.add_sources(sources)
         try:
             async with open_tasks() as tasks:
                 try:
@@ -252,8 +251,8 @@ class _PieceTransfer:
 
         Return the same result as `download`, or None if that fails or is canceled. Raise StoreError.
         """
-        for node in sources:
-            self._add(node)
+        self._machine.add_sources(sources)
+        self._changed.unpark_all()
         copied = 0
         self._joined += 1
         try:
@@ -303,8 +302,8 @@ class _PieceTransfer:
 
     # Followed peers
 
-    def _add(self, node: str) -> None:
-        self._machine.add(node)
+    def _follow_back(self, node: str) -> None:
+        self._machine.follow_back(node)
         self._changed.unpark_all()
 
     def _unfollow(self, node: str, error: PeerError) -> None:

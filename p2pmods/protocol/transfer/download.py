@@ -6,7 +6,9 @@ even while the fetcher is still downloading the zip from the upstream.
 
 1. A node *follows* the fetcher or the providers that the home named. Each responds with a stream of announcements:
    the piece list, the pieces that it has, and its other followers (`piece_announcements.py`).
-2. The node follows those other nodes too. The peers that it follows are its *neighbors* for this zip.
+2. The node follows a few of those other nodes, chosen at random, and every node that follows it. The peers that it
+   follows are its *neighbors* for this zip. Pieces can thus cross each connection in both directions, and reach every
+   node in a few hops, wherever they start.
 3. It requests the rarest pieces first (`piece_picker.py`), and announces each piece that arrives to its own
    followers.
 
@@ -23,7 +25,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from p2pmods.errors import MalformedData, PeerError
 from p2pmods.protocol.identity.key import id_from_public_key
@@ -42,6 +44,10 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.piece_list import PieceList
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy
+
+MAX_CANDIDATES: Final = 32  # nodes that neighbors have announced, from which this node chooses more
+MAX_DIRECT_SOURCES: Final = 8  # named sources that are followed at once; the others become candidates
+MAX_FOLLOWED_BACK: Final = 40  # neighbors besides the chosen ones; enough for those sources and every follower
 
 
 class PieceStorage(Protocol):
@@ -86,21 +92,34 @@ class PieceDownloadSession:
         # and ends the response, which does not mean that it is gone.
         self._has_heard_fetcher = False
         self._neighbors: set[str] = set()
+        self._chosen: set[str] = set()  # the neighbors that were candidates
+        self._candidates: list[str] = []
+        self._entropy = entropy
         self._own_id = own_id
         self._left: set[str] = set()
         self._new: list[str] = []
         self._idle_since = math.inf  # since when no piece has been available after the fetcher left
         self._list_sender = ""  # the node that first sent a list with the current signer
 
-    def add(self, node: str) -> None:
-        """Follow `node`, unless it has been followed before or there are enough neighbors."""
-        is_known = node in self._neighbors or node in self._left or node == self._own_id
-        if not is_known and len(self._neighbors) < self._limits.max_neighbors:
-            self._neighbors.add(node)
-            self._new.append(node)
+    def add_sources(self, nodes: Sequence[str]) -> None:
+        """Follow the fetcher or the providers, of which the first are preferred."""
+        for node in nodes[:MAX_DIRECT_SOURCES]:
+            self._follow(node)
+        for node in nodes[MAX_DIRECT_SOURCES:]:
+            self._add_candidate(node)
+
+    def follow_back(self, node: str) -> None:
+        """Follow a node that has started to follow this one. It may have pieces that no other neighbor can get."""
+        if len(self._neighbors - self._chosen) < MAX_FOLLOWED_BACK:
+            self._follow(node)
 
     def to_follow(self) -> list[str]:
         """Remove and return the nodes to start following. Call `left` when following one ends."""
+        while self._candidates and len(self._chosen) < self._limits.max_neighbors:
+            node = self._candidates.pop(int(self._entropy.random() * len(self._candidates)))
+            if self._is_new(node):
+                self._chosen.add(node)
+                self._follow(node)
         new, self._new = self._new, []
         return new
 
@@ -108,6 +127,7 @@ class PieceDownloadSession:
         """Remove a neighbor that is no longer being followed."""
         self.picker.left(node)
         self._neighbors.remove(node)
+        self._chosen.discard(node)
         self._left.add(node)
 
     def receive_announcement(self, node: str, announcement: Announcement) -> None:
@@ -122,7 +142,7 @@ class PieceDownloadSession:
         else:
             for record in [open_record(raw) for raw in announcement.records]:
                 self._on_record(record)
-                self.add(record.record.node_id)
+                self._add_candidate(record.record.node_id)
 
     def arrived(self, node: str, piece: int, data: bytes, *, now: float) -> list[PieceRequest]:
         """Verify and store a piece, and return the requests that it has made redundant.
@@ -165,9 +185,23 @@ class PieceDownloadSession:
         signer = id_from_public_key(self._list.signer)
         return signer if signer in self._left or signer in self._neighbors else self._list_sender
 
+    def _is_new(self, node: str) -> bool:
+        return node not in self._neighbors and node not in self._left and node != self._own_id
+
+    def _add_candidate(self, node: str) -> None:
+        if self._is_new(node) and node not in self._candidates:
+            self._candidates = [*self._candidates, node][-MAX_CANDIDATES:]
+
+    def _follow(self, node: str) -> None:
+        if self._is_new(node):
+            self._neighbors.add(node)
+            self._new.append(node)
+
     def _extend(self, node: str, part: PieceHashes) -> None:
         before, signer = len(self._list.hashes), self._list.signer
-        if not self._list.extend(part):
+        # A peer that already has the whole zip responds with a list of its own, which is no reason to ban it.
+        is_own_list = self._fetcher not in (None, node) and id_from_public_key(part.signer) == node
+        if is_own_list or not self._list.extend(part):
             raise PeerError(node, "sent a conflicting piece list")
         self._has_heard_fetcher |= node == self._fetcher
         if self._list.signer != signer:

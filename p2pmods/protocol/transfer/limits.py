@@ -18,7 +18,9 @@ class DownloadLimits:
     # Bytes in a file of unknown length; the most that a malicious peer can make this node write.
     max_size: int = MAX_ZIP
     max_providers: int = 4  # providers that are tried, in turn, for a whole file
-    max_neighbors: int = 14  # peers that are followed for one zip, each with an open request
+    # Peers that a node chooses to follow for one zip, besides its sources. It also follows its own followers, so it
+    # has twice as many on average. That must stay well below `max_followers`, or a newcomer finds nobody with room.
+    max_neighbors: int = 6
     # How long to wait for neighbors to announce the last pieces that they got from a fetcher that has left. This
     # delays the switch to a new fetcher.
     last_pieces_timeout: float = 1.0

@@ -80,7 +80,7 @@ class PieceOffer:
         known = len(self.pieces.hashes)
         self.have = first_bits(known)
         if self.distribution is not None:
-            self.distribution.grew(known, now=now)
+            self.distribution.grew(known, is_complete=self.pieces.is_complete, now=now)
 
     def follow(self, node: str, request: Follow, max_followers: int, *, now: float) -> bool:
         """Add a follower. Return False if it already follows, or if there are already `max_followers`.

@@ -181,8 +181,8 @@ class PiecePicker:
         if not self.is_list_complete:
             batch = candidates & span(first - first % BATCH_SIZE, BATCH_SIZE)
             return PieceRequest(node, lowest(batch), run_length(batch, lowest(batch), BATCH_SIZE))
-        available = max(1, sum(bool(other.has & candidates) for other in self._neighbors.values()))
-        share = -(-candidates.bit_count() // (_SHARES * available))
+        # The other neighbors either have these pieces too, or are about to request them from the same node.
+        share = -(-candidates.bit_count() // (_SHARES * len(self._neighbors)))
         return PieceRequest(node, first, run_length(candidates, first, max(1, min(MAX_PIECES_PER_REQUEST, share))))
 
     def _rarest(self, candidates: int) -> int:

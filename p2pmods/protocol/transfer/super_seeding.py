@@ -8,6 +8,9 @@ new piece to one follower, and announces it only to that one. The other follower
 
 The fetcher *opens* a piece, by announcing it to all followers, once a second follower has it and the uplink is free.
 A piece that its follower does not download or pass on is assigned again.
+
+Once the whole zip has arrived, a follower that has downloaded its share is told about every piece. The uplink has no
+new piece to carry by then, and no follower has to wait for a timeout because another one is slow or gone.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.protocol.transfer.bitfield import first_bits
 from p2pmods.protocol.transfer.messages import BATCH_SIZE
 
 if TYPE_CHECKING:
@@ -45,7 +49,7 @@ class _Follower:
     """The fetcher's state for one follower. The sets of pieces are bitfields."""
 
     has: int = 0  # pieces that it has
-    shown: int = 0  # pieces that were ever assigned to it
+    shown: int = 0  # pieces that were ever assigned to it, or all of them at the end
     assigned: dict[int, _Assignment] = field(default_factory=dict)  # assigned but not yet sent
     active_at: float = -math.inf  # when it last downloaded a piece, or was assigned one while it had none
     sent_before: int = 0  # the value of `_sent` at `active_at`
@@ -63,13 +67,15 @@ class PieceDistribution:
         self._spread = 0  # pieces that several followers have, but that are not open yet
         self._open = 0  # pieces that are announced to all followers
         self._known = 0  # number of pieces that have arrived
+        self._is_complete = False  # whether those are all of the zip's pieces
         self._sent = 0  # number of pieces sent to followers
         self._last_sent = -math.inf
 
-    def grew(self, known: int, *, now: float) -> None:
+    def grew(self, known: int, *, is_complete: bool = False, now: float) -> None:
         """Record that the first `known` pieces have arrived from the upstream."""
         self._add_to_pool(range(self._known, known))
         self._known = known
+        self._is_complete = is_complete
         self.advance(now=now)
 
     def joined(self, node: str, *, now: float) -> None:
@@ -146,6 +152,14 @@ class PieceDistribution:
             self._open |= self._spread
             self._spread = 0
         self._assign_pooled(now)
+        if self._is_complete:
+            self._release_followers()
+
+    def _release_followers(self) -> None:
+        """Show every piece to the followers for which nothing is left to assign."""
+        for follower in self._followers.values():
+            if follower.is_late or not follower.assigned:
+                follower.shown = first_bits(self._known)
 
     def _became_late(self, follower: _Follower, now: float) -> bool:
         """Return whether a follower has stopped downloading although others have had a turn or the uplink is idle."""

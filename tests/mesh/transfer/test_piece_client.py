@@ -203,6 +203,20 @@ async def test_provider_with_a_different_list_is_not_banned(tmp_path: Path, auto
     assert set(peers.requested) == {node_id(PROVIDERS[0])}
 
 
+async def test_follower_that_has_finished_and_made_its_own_list_is_not_banned(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    fetcher, other = PROVIDERS[:2]
+    peers = ScriptedPeers(LARGE, token=TOKEN)
+    record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
+    peers.announce(fetcher)
+    peers.announce(other)
+    peers.news[node_id(fetcher)] += pack_announcement(OtherFollowers((record,)))
+    assert await peers.gather(tmp_path, fetcher, signer=fetcher) == (LARGE, [])
+    assert node_id(other) in peers.followed
+    assert set(peers.requested) == {node_id(fetcher)}
+
+
 async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockClock) -> None:
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in range(100, 140)]
     peers = ScriptedPeers(LARGE, sha256=hashlib.sha256(LARGE).digest())
@@ -215,7 +229,7 @@ async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockCl
     )
     peers.news[node_id(keys[0])] = named + peers.news[node_id(keys[0])]
     assert await peers.gather(tmp_path, keys[0]) == (LARGE, [])
-    assert len(peers.followed) == len(set(peers.followed)) == DownloadLimits().max_neighbors
+    assert len(peers.followed) == len(set(peers.followed)) == 1 + DownloadLimits().max_neighbors
 
 
 async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, autojump_clock: MockClock) -> None:

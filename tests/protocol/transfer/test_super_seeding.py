@@ -332,6 +332,24 @@ def test_two_followers_that_claim_every_piece_cause_only_a_short_delay() -> None
     assert shown(distribution, "ann") == set(range(100))
 
 
+def test_follower_is_shown_everything_once_the_zip_is_complete_and_it_has_its_share() -> None:
+    distribution = make_distribution(6, "ann", "slow", "gone")
+    download(distribution, "ann", *shown(distribution, "ann"))
+    assert len(shown(distribution, "ann")) == 2
+    distribution.grew(6, is_complete=True, now=0)
+    assert shown(distribution, "ann") == set(range(6))
+    assert len(shown(distribution, "slow")) == 2
+    download(distribution, "slow", *shown(distribution, "slow"))
+    assert shown(distribution, "slow") == set(range(6))
+
+
+def test_follower_is_not_shown_everything_while_pieces_wait_for_their_first_upload() -> None:
+    distribution = make_distribution(0, "ann", "bob")
+    distribution.grew(10 * MAX_ASSIGNED, is_complete=True, now=0)
+    download(distribution, "ann", *shown(distribution, "ann"))
+    assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
+
+
 def test_unknown_followers_change_nothing() -> None:
     distribution = make_distribution(2, "ann")
     distribution.has("mallory", first_bits(2), now=0)
@@ -381,9 +399,11 @@ class Followers:
             self.distribution.has(node, self.have[node], now=now)
 
 
-@given(st.integers(1, 60), st.integers(1, 6), st.floats(0, 1), st.integers(0, 1 << 30))
+@given(st.integers(1, 60), st.integers(1, 6), st.floats(0, 1), st.integers(0, 1 << 30), st.booleans())
 @settings(max_examples=100, deadline=None)
-def test_every_follower_gets_every_piece(known: int, count: int, selfish_fraction: float, seed: int) -> None:
+def test_every_follower_gets_every_piece(
+    known: int, count: int, selfish_fraction: float, seed: int, is_whole: bool
+) -> None:
     """The timer must also always lie in the future."""
     rng = Random(seed)
     distribution = PieceDistribution()
@@ -392,7 +412,7 @@ def test_every_follower_gets_every_piece(known: int, count: int, selfish_fractio
     for step in range(4000):
         now = step / 20
         grown = min(known, grown + rng.randrange(3))
-        distribution.grew(grown, now=now)
+        distribution.grew(grown, is_complete=is_whole and grown == known, now=now)
         followers.step(now)
         distribution.advance(now=now)
         assert distribution.next_timer() > now
