@@ -434,7 +434,7 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--project",
         default="caddy",
-        help="use this project: caddy, prometheus, bigzip, mixed or a MODULE@VERSION with a go.sum (default: caddy)",
+        help="use caddy (the default), prometheus, bigzip, zip8, mixed or a MODULE@VERSION with a go.sum",
     )
     add("--rounds", type=int, default=5, metavar="N", help="run N rounds of `overhead` or `replication` (default: 5)")
     add("--package", default="./cmd/caddy", help="build this package in `compiled` (default: %(default)s)")

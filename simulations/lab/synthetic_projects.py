@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import ModuleVersion
@@ -11,17 +12,17 @@ from simulations.bench.upstream import Publisher, go_mod, small_modules
 from simulations.lab.machines import Project
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
 BIG_MB: Final = 40
 BIG: Final = ModuleVersion("example.org/lab/big", "v1.0.0")
 
 
-def make_bigzip(directory: Path) -> Project:
-    """Create a project with one module, whose zip is 40 MB of incompressible data."""
+def make_bigzip(directory: Path, megabytes: int = BIG_MB) -> Project:
+    """Create a project with one module, whose zip has incompressible data."""
     publisher = Publisher()
-    publisher.publish_large(BIG, BIG_MB)
+    publisher.publish_large(BIG, megabytes)
     return write_project("bigzip", directory, publisher, [BIG])
 
 
@@ -34,7 +35,11 @@ def make_mixed(directory: Path) -> Project:
     return write_project("mixed", directory, publisher, [*small_modules(), BIG])
 
 
-SYNTHETIC_PROJECTS: Final = {"bigzip": make_bigzip, "mixed": make_mixed}
+SYNTHETIC_PROJECTS: Final[dict[str, Callable[[Path], Project]]] = {
+    "bigzip": make_bigzip,
+    "zip8": partial(make_bigzip, megabytes=8),
+    "mixed": make_mixed,
+}
 
 
 def write_project(name: str, directory: Path, publisher: Publisher, needed: Iterable[ModuleVersion]) -> Project:
