@@ -195,7 +195,9 @@ class UsedFiles:
         return self._days
 
     def _save(self, days: Mapping[tuple[Caller, Need], int]) -> None:
-        self._days = dict(sorted(days.items(), key=lambda item: item[1])[-MAX_FILES:])
+        newest = sorted(days.items(), key=lambda item: item[1])[-MAX_FILES:]
+        shared: dict[Need, Need] = {}  # Most files are used in several directories, and need only one object.
+        self._days = {(caller, shared.setdefault(need, need)): day for (caller, need), day in newest}
         self.version += 1
         try:
             write_private_json(self._file, _to_json(self._days))

@@ -68,7 +68,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 
-_MAX_LOGGED_EVENTS: Final = 1000  # recent refusals and private uploads, which are not logged again
+_MAX_LOGGED_EVENTS: Final = 250  # recent refusals and private uploads, which are not logged again
 MAX_COUNTING_SHARE: Final = 0.02  # largest fraction of time spent counting the files in the module cache
 MAX_EVIDENCE_READ_SIZE: Final = 1 << 20  # bytes; an evidence.json or a signed note typically has a few thousand
 _UPLOAD_COUNTER: Final = "given"

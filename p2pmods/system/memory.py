@@ -7,12 +7,13 @@ import gc
 import sys
 from typing import Final
 
-MIN_GROWTH: Final = 5000  # blocks of Python's allocator, which are about 0.5 MB
+MIN_GROWTH: Final = 2500  # blocks of Python's allocator, which are about 250 KB
+GROWTH_FRACTION: Final = 0.05  # Python keeps the pages that garbage has once filled, so little is tolerated.
 _M_ARENA_MAX: Final = -8  # from malloc.h
 
 
 class GarbageCollector:
-    """Runs a full collection whenever the objects created since this one have grown by a quarter.
+    """Runs a full collection whenever the objects created since this one have grown by GROWTH_FRACTION.
 
     Python's own collector counts allocations, and a node's thresholds leave about a million between full collections,
     which can take weeks. Until then, a reference cycle stays if it was in use during two younger collections.
@@ -32,7 +33,7 @@ class GarbageCollector:
         self._live = min(self._live, sys.getallocatedblocks())
 
     def _has_grown(self) -> bool:
-        return sys.getallocatedblocks() - self._live > max(MIN_GROWTH, (self._live - self._initial) // 4)
+        return sys.getallocatedblocks() - self._live > max(MIN_GROWTH, (self._live - self._initial) * GROWTH_FRACTION)
 
 
 def use_one_heap() -> None:

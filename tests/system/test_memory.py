@@ -56,7 +56,7 @@ ctypes.CDLL(None).malloc_stats()
 """
 
 
-@pytest.mark.parametrize(("live", "max_garbage", "max_collections"), [(0, 10_000, 50), (200_000, 60_000, 6)])
+@pytest.mark.parametrize(("live", "max_garbage", "max_collections"), [(0, 5_000, 100), (200_000, 15_000, 25)])
 def test_old_garbage_stays_in_proportion_and_a_large_heap_is_collected_rarely(live, max_garbage, max_collections):
     done = subprocess.run([sys.executable, "-c", COLLECTOR_SCRIPT, str(live)], capture_output=True, check=True)
     garbage, collections = map(int, done.stdout.split())
