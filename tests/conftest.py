@@ -6,6 +6,7 @@ import gc
 import os
 import shutil
 import signal
+import time
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -90,6 +91,13 @@ def _use_idle_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
     folder = request.path.relative_to(TESTS).parts[0]
     if folder in SHORT_TIMEOUTS or (folder != "mesh" and request.node.get_closest_marker("limits")):
         monkeypatch.setattr("trio._core._run.SystemClock", IdleClock)  # pytest-trio has no default for the clock
+
+
+@pytest.fixture(autouse=True)
+def _avoid_midnight() -> None:
+    """Start no test in the last minute of a day in UTC, because a node counts ages in whole days."""
+    if (remaining := -time.time() % 86400) < 60:
+        time.sleep(remaining)
 
 
 @pytest.fixture(autouse=True)

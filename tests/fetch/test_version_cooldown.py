@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 LIST = "/example.org/acme/widget/@v/list"
 LATEST = "/example.org/acme/widget/@latest"
-NOW = datetime.now(UTC)
 
 
 def widget(version: str) -> ModuleVersion:
@@ -42,14 +41,14 @@ def widget(version: str) -> ModuleVersion:
 
 
 def ago(days: float) -> str:
-    return (NOW - timedelta(days=days)).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return (datetime.now(UTC) - timedelta(days=days)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def backdate_log(world: World, *, days: int, name: str = "node") -> None:
     """Make it look as if the node saw the log's current size `days` days ago."""
     file = world.directory / name / "sumdb" / world.log.name / "growth.json"
     file.parent.mkdir(parents=True, exist_ok=True)
-    day = (NOW - timedelta(days=days)).date().isoformat()
+    day = (datetime.now(UTC) - timedelta(days=days)).date().isoformat()
     file.write_text(json.dumps({"format": 1, "sizes": {day: world.log.size}}))
 
 
@@ -190,7 +189,8 @@ async def test_error_names_the_setting_when_all_versions_are_hidden(world: World
 
 
 async def test_untagged_module_is_judged_by_its_newest_commit(world: World) -> None:
-    old, young = (f"v0.0.0-{(NOW - timedelta(days=days)):%Y%m%d%H%M%S}-abcdefabcdef" for days in (9, 1))
+    now = datetime.now(UTC)
+    old, young = (f"v0.0.0-{(now - timedelta(days=days)):%Y%m%d%H%M%S}-abcdefabcdef" for days in (9, 1))
     for version, status in ((old, 200), (young, 404)):
         publish(world, version)
         world.upstream.files[LIST] = b""
@@ -220,7 +220,7 @@ async def test_session_report_lists_hidden_versions(world: World) -> None:
         session = await node.control("POST", "sessions", {})
         assert (await node.get(f"/{session['token']}{LIST}")).text == "v1.0.0\n"
         report = await node.control("DELETE", f"sessions/{session['token']}")
-    until = (NOW + timedelta(days=7)).date().isoformat()
+    until = (datetime.now(UTC) + timedelta(days=7)).date().isoformat()
     assert report["held_back"] == [f"{widget('v1.2.0')} until {until}"]
 
 
@@ -350,7 +350,7 @@ def make_cooldown(days: int, published: DatedUpstream) -> Cooldown:
         cast("Fetcher", NoFiles()),
         cast("Upstream", published),
         privacy=FixedPrivacy(),
-        clock=NOW.timestamp,
+        clock=datetime.now(UTC).timestamp,
         limits=SearchLimits(),
     )
 
