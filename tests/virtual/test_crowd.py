@@ -78,7 +78,8 @@ def test_crowd_on_congested_wifi_still_fetches_each_zip_once():
 
 
 def test_more_nodes_than_the_follower_limit_share_one_copy_of_a_large_zip_on_a_slow_uplink():
-    limits = MeshLimits(upload=UploadLimits(max_followers=6), download=DownloadLimits(max_neighbors=4))
+    # Each chosen neighbor follows back, and so takes a follower's place at both ends.
+    limits = MeshLimits(upload=UploadLimits(max_followers=6), download=DownloadLimits(max_neighbors=2))
     scenario = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=PIECE_THRESHOLD, duration=100)
     result = Run(scenario, 1).play()
     assert (result.failed, result.copies) == (0, 1)
