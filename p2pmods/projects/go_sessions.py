@@ -250,7 +250,7 @@ class GoSessions:
         search = partial(trio.to_thread.run_sync, limiter=self._search_limiter, abandon_on_cancel=True)
         obstacle, process = await search(self._processes.explain, endpoints)
         if process is not None and (private := await search(self._remember_patterns, process)):
-            # Patterns such as `*` apply only while a session has them. This one serves no other purpose.
+            # A pattern such as `*` applies only while a running session has it, so register one for the patterns.
             session = Session(is_running=partial(is_alive, process), private=(private,))
             self._registry.add(self._pattern_sessions.setdefault(process, session))
         if obstacle is None or is_launched:

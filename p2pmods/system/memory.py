@@ -8,7 +8,7 @@ import sys
 from typing import Final
 
 MIN_GROWTH: Final = 2500  # blocks of Python's allocator, which are about 250 KB
-GROWTH_FRACTION: Final = 0.05  # Python keeps the pages that garbage has once filled, so little is tolerated.
+GROWTH_FRACTION: Final = 0.05  # This is small because Python rarely returns the pages that garbage has filled.
 _M_ARENA_MAX: Final = -8  # from malloc.h
 
 
