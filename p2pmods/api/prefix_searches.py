@@ -49,7 +49,7 @@ class PrefixSearches:
         """Return the context in which to handle `route`. See `PrefixSearch.probing` for the functions."""
         search = None if session is None else session.prefix_search
         if search is None:
-            search = self._by_address[client] = self._by_address.get(client) or PrefixSearch()
+            search = self._of_unidentified(client)
         match route:
             case FileRoute(key) if key.kind is not FileKind.INFO:
                 if key.kind is FileKind.MOD:
@@ -65,3 +65,10 @@ class PrefixSearches:
         return search.probing(
             path, f"@v/{escape_version(version)}.info", version, partial(is_package, route), find_copy
         )
+
+    def _of_unidentified(self, client: str) -> PrefixSearch:
+        search = self._by_address.get(client)
+        if search is None or search.is_over:
+            search = PrefixSearch()
+        self._by_address[client] = search
+        return search

@@ -19,7 +19,6 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.concurrency.ticks import next_tick
 from p2pmods.errors import StoreError
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.memory import release_free_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -62,7 +61,6 @@ class Maintenance:
             nursery.start_soon(supervised, "the disk space check", self._check_disk)
             nursery.start_soon(supervised, "cache eviction", self._disk_limiter.run)
             nursery.start_soon(supervised, "the traffic counter flush", self._flush_counters)
-            nursery.start_soon(supervised, "the release of memory", self._release_memory)
             if self._module_cache is None:
                 nursery.start_soon(supervised, "the module cache index cleanup", self._forget_module_cache)
             else:
@@ -83,15 +81,6 @@ class Maintenance:
                 scan_at = trio.current_time() + self._limits.scan_delay
                 with suppress(StoreError):  # The disk check reports it, and the next round retries.
                     await trio.to_thread.run_sync(self._store.flush)
-
-    async def _release_memory(self) -> None:
-        """Release the memory that work has freed, so that an idle node does not stay as large as its last build."""
-        released_at = 0.0
-        while True:
-            await trio.sleep_until(next_tick(self._limits.check_interval))
-            if (used := time.process_time()) > released_at + 1:  # An idle node needs many minutes for that much.
-                released_at = used
-                await trio.to_thread.run_sync(release_free_memory)
 
     async def _forget_module_cache(self) -> None:
         """Stop serving files that only Go's module cache has. An earlier run may have had that source enabled."""

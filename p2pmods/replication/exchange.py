@@ -279,7 +279,7 @@ def _is_same_team(old: Mesh, new: Mesh) -> bool:
 
 def _encode_set(found: ProjectSet, request: Any) -> bytes:
     """Return the body of the response to GetFingerprints or GetNeeds. Raises MalformedData."""
-    needs = found.ordered
+    needs = found.needs
     if isinstance(request, GetFingerprints):
         return b"".join(need.fingerprint for need in needs)
     return b"".join(

@@ -269,20 +269,18 @@ class Planner:
             wanted = frozenset(filter(partial(self._may_keep, team), announced))
             found = {need for need, file in self.inventory.find(wanted).items() if file.is_verified or need.h1}
             here |= found
-            refused_by_owner = {need for need in announced if not need.size}
-            plan.complete[team.name] += [
-                item for item in team.sets.values() if item.needs - refused_by_owner <= found
-            ]
+            missing = {need for need in announced - found if need.size}  # The owner refuses a file without a size.
+            plan.complete[team.name] += [item for item in team.sets.values() if missing.isdisjoint(item.needs)]
+            wanted_in = {digest: wanted.intersection(item.needs) for digest, item in team.sets.items()}
             for node, catalog in team.members.items():
                 if team.role.announces and (catalog.announcement.platform or catalog.announcement.sets):
                     plan.partners.add(node)
                 for summary in catalog.announcement.sets if node != team.node else ():
-                    item = team.sets[summary.digest]
-                    if needs := item.needs if item.needs <= wanted else item.needs & wanted:
+                    if needs := wanted_in[summary.digest]:
                         demand = _DEMANDS.get(summary.id, Demand.KEPT_FOR_TEAM)
                         if summary.id == PUBLISHED and self.is_seed:  # They may exist nowhere else.
                             demand = Demand.KEPT_FOR_TEAM
-                        offers[Candidate(node, summary.id, needs)] = _Offer(team, item, demand)
+                        offers[Candidate(node, summary.id, needs)] = _Offer(team, team.sets[summary.digest], demand)
         return offers, here
 
     def _may_keep(self, team: TeamView, need: Need) -> bool:

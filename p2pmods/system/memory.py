@@ -5,10 +5,12 @@ from __future__ import annotations
 import ctypes
 import gc
 import sys
+import time
 from typing import Final
 
 MIN_GROWTH: Final = 2500  # blocks of Python's allocator, which are about 250 KB
 GROWTH_FRACTION: Final = 0.05  # This is small because Python rarely returns the pages that garbage has filled.
+RELEASE_INTERVAL: Final = 0.1  # seconds of CPU time, for which an idle node needs more than a minute
 _M_ARENA_MAX: Final = -8  # from malloc.h
 
 
@@ -18,11 +20,14 @@ class GarbageCollector:
     Python's own collector counts allocations, and a node's thresholds leave about a million between full collections,
     which can take weeks. Until then, a reference cycle stays if it was in use during two younger collections.
     A collection pauses the process in proportion to the live objects, so a large node collects less often.
+
+    It also releases the memory that work has freed, so that a node does not stay as large as its last build.
     """
 
     def __init__(self) -> None:
         self._initial = sys.getallocatedblocks()
         self._live = self._initial
+        self._released_at = 0.0
 
     def collect_if_due(self) -> None:
         if self._has_grown():
@@ -31,6 +36,9 @@ class GarbageCollector:
             gc.collect()
             self._live = sys.getallocatedblocks()
         self._live = min(self._live, sys.getallocatedblocks())
+        if (used := time.process_time()) > self._released_at + RELEASE_INTERVAL:
+            self._released_at = used
+            release_free_memory()
 
     def _has_grown(self) -> bool:
         return sys.getallocatedblocks() - self._live > max(MIN_GROWTH, (self._live - self._initial) * GROWTH_FRACTION)

@@ -94,6 +94,11 @@ class PrefixSearch:
         self.results: BoundedDict[tuple[ProxyStep, str, str], _ProbeResult] = BoundedDict(MAX_TRACKED_REQUESTS)
         self._modules: BoundedDict[tuple[str, str | None], None] = BoundedDict(MAX_TRACKED_REQUESTS)
 
+    @property
+    def is_over(self) -> bool:
+        """Whether an unidentified client has paused for so long that its next request belongs to another command."""
+        return next(reversed(self.requested.values()), -math.inf) < trio.current_time() - BURST_WINDOW
+
     def record_module(self, path: str, version: str) -> None:
         """Record that the command requested this module's go.mod, which it never does as a mere probe."""
         if self.is_identified:  # Otherwise the record would outlive the command.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from operator import length_hint
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -137,20 +136,6 @@ async def test_idle_tasks_neither_write_nor_scan_and_still_notice_changes(
         await wait_until((tmp_path / "data" / "tmp").is_dir)
         nursery.cancel_scope.cancel()
     store.close()
-
-
-async def test_memory_is_released_once_after_each_burst_of_work(tmp_path, monkeypatch):
-    store, released = Store.open(tmp_path / "data", limits=StoreLimits()), []
-    cpu_times = iter([0.5, 3.0, 3.1, 3.2, 9.0])
-    monkeypatch.setattr(tasks, "time", SimpleNamespace(process_time=lambda: next(cpu_times, 9.1)))
-    monkeypatch.setattr(tasks, "release_free_memory", lambda: released.append(length_hint(cpu_times)))
-    idle: Any = SimpleNamespace(run=trio.sleep_forever)
-    async with trio.open_nursery() as nursery:
-        await nursery.start(tasks.Maintenance(store, None, idle, idle, MaintenanceLimits(check_interval=0.01)).run)
-        await wait_until(lambda: 0 in released)
-        nursery.cancel_scope.cancel()
-    store.close()
-    assert released == [3, 0]
 
 
 async def test_module_cache_is_indexed_soon_after_a_build(tmp_path: Path) -> None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import platform
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
+
+from p2pmods.system import memory
 
 # Every 16th block stays, so that `free` cannot shrink the heap by itself.
 SCRIPT = """
@@ -22,6 +25,17 @@ print(resident() / before)
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can release free pages on request")
 def test_free_pages_between_blocks_in_use_are_released():
     assert float(subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, check=True).stdout) < 0.5
+
+
+def test_memory_is_released_once_after_each_burst_of_work(monkeypatch):
+    clock, released = SimpleNamespace(process_time=None), []
+    monkeypatch.setattr(memory, "time", clock)
+    monkeypatch.setattr(memory, "release_free_memory", lambda: released.append(clock.process_time()))
+    collector = memory.GarbageCollector()
+    for used in [0.05, 3.0, 3.01, 3.02, 9.0, 9.01]:
+        clock.process_time = lambda used=used: used
+        collector.collect_if_due()
+    assert released == [3.0, 9.0]
 
 
 # Each request's cycle is in use during a young collection, which leaves it to a full one.

@@ -56,22 +56,23 @@ def disk_space(needs: Collection[Need]) -> int:
 
 @dataclass(frozen=True, slots=True)
 class ProjectSet:
-    """The files that one project needs."""
+    """The files that one project needs, sorted by name.
+
+    A node keeps every teammate's sets in memory, and a hash table would take several times as much as the tuple.
+    """
 
     digest: bytes
-    needs: frozenset[Need] = field(compare=False, repr=False)
-    ordered: tuple[Need, ...] = field(compare=False, repr=False)  # the same files, sorted by name
+    needs: tuple[Need, ...] = field(compare=False, repr=False)
 
     @classmethod
     def of(cls, needs: Iterable[Need]) -> ProjectSet:
-        distinct = frozenset(needs)
-        ordered = tuple(sorted(distinct))
-        return cls(set_digest(ordered), distinct, ordered)
+        ordered = tuple(sorted(set(needs)))
+        return cls(set_digest(ordered), ordered)
 
     def lists(self, name: str) -> bool:
         """Return whether the set has the file with this `Need.name`."""
-        index = bisect_left(self.ordered, (name,))
-        return index < len(self.ordered) and self.ordered[index].name == name
+        index = bisect_left(self.needs, (name,))
+        return index < len(self.needs) and self.needs[index].name == name
 
     @property
     def prefix(self) -> bytes:
