@@ -5,15 +5,20 @@ from __future__ import annotations
 import gc
 import re
 from collections import Counter
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from p2pmods.alarms.raising import UnprovenDeliveries
+from p2pmods.api.prefix_searches import PrefixSearches
+from p2pmods.api.routes import ListRoute
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.policy.team_policy import parse_policy
 from p2pmods.projects.limits import SessionLimits
 from p2pmods.protocol.identity.records import open_record
+from p2pmods.upstream.prefix_search import BURST_WINDOW, LIST, current_probe
 from p2pmods.upstream.vcs.errors import classify_error
 from tests.mesh.transfer.test_by_hash import command, go_sum
 from tests.polling import wait_until
@@ -116,6 +121,20 @@ async def test_deliveries_of_info_files_are_not_tracked(world, monkeypatch):
     async with world.node() as node:
         assert (await node.file(WIDGET, "info")).status_code == 200
     assert recorded == []
+
+
+async def test_an_unidentified_client_keeps_only_the_requests_of_its_latest_command(autojump_clock):
+    searches = PrefixSearches()
+
+    async def request_after(pause: float, path: str) -> list[str]:
+        await trio.sleep(pause)
+        with searches.handling(ListRoute(path), None, "172.17.0.2", is_package=AsyncMock(), find_copy=AsyncMock()):
+            return [path for path, _ in current_probe(f"{path}/{LIST}")._search.requested]
+
+    paths = [f"example.com/m{number}" for number in range(5)]
+    for count, path in enumerate(paths, 1):
+        assert await request_after(BURST_WINDOW * 0.9, path) == paths[:count]
+    assert await request_after(BURST_WINDOW * 1.1, "example.com/later") == ["example.com/later"]
 
 
 def test_errors_from_version_control_compile_no_pattern_for_each_directory():
