@@ -1,8 +1,8 @@
-"""The version of p2pmods, which is derived from the commit so that no tag or manual change is needed.
+"""The version of p2pmods, which is derived from the commit and its tags.
 
-A version looks like `0.1.20261226072154+g51da7b7c01`: the series, the commit time in UTC, and the start of the commit
-hash. It follows PEP 440, later commits sort higher, and it fits the 32 characters that peers accept. A commit count
-would not work, because shallow clones and archives have no history.
+The commit with the tag `v0.2.0` has the version `0.2.0`. A later one has `0.2.0.20270115080000+g51da7b7c01`: the last
+release, the commit time in UTC, and the start of the commit hash. This follows PEP 440 and sorts between that release
+and the next. A commit count would not work, because shallow clones and archives have no history.
 
 The build imports this module before any dependency is installed, so it must not import one.
 """
@@ -19,12 +19,19 @@ from typing import Final
 
 from p2pmods.system.programs import invocation  # The build can import the package only while it loads this module.
 
-SERIES: Final = "0.1"
+LAST_RELEASE: Final = "0.1"  # for sources in which its tag is not visible, such as a shallow clone
+MAX_LENGTH: Final = 32  # characters that peers accept
 STAMP_FILE: Final = "VERSION"  # The build writes it into the package.
 ARCHIVE_FILE: Final = ".git_archival.txt"  # `git archive` fills it in; see .gitattributes.
 GIT_TIMEOUT: Final = 10.0  # seconds
-_COMMIT: Final = re.compile(r"([0-9]{1,10}) ([0-9a-f]{10})[0-9a-f]+")
-_RELEASE: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,14})")
+_RELEASE_TAGS: Final = "--match=v[0-9]*.[0-9]*.[0-9]*", "--exclude=v*[!0-9.]*"  # ARCHIVE_FILE has the same patterns.
+# A commit's time and hash. Then the last release and the number of commits since, as `git describe` prints them.
+_COMMIT: Final = re.compile(
+    r"(?P<time>[0-9]{1,10}) (?P<hash>[0-9a-f]{10})[0-9a-f]+"
+    r"( v(?P<release>[0-9]{1,3}(\.[0-9]{1,3}){2})(?P<since>-[0-9]+-g[0-9a-f]+)?| .*)?"
+)
+_NUMBERS: Final = re.compile(r"[0-9]{1,14}(\.[0-9]{1,14}){1,3}")
+_UNRELEASED: Final = re.compile(r"(?P<release>[0-9.]+)\.([0-9]{14}\+g|0\+)(?P<id>[0-9a-z]{1,7})[0-9a-f]*")
 
 
 @cache
@@ -52,32 +59,51 @@ def is_older(version: str, other: str) -> bool:
 
     Returns False if either is malformed or is a `+src` version, which has no commit time.
     """
-    first, second = _RELEASE.match(version), _RELEASE.match(other)
-    if first is None or second is None or "+src" in version + other:
-        return False
-    return tuple(map(int, first.groups())) < tuple(map(int, second.groups()))
+    first, second = _numbers(version), _numbers(other)
+    return bool(first) and first < second
+
+
+def short_version(version: str) -> str:
+    """Return the form for tables, such as `0.2.0` for a release or `0.2.0+51da7b7` for a later commit."""
+    found = _UNRELEASED.fullmatch(version)
+    return version if found is None else f"{found['release']}+{found['id']}"
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    """Return the numbers by which a version sorts, or none if its place is unknown."""
+    found = _NUMBERS.match(version)
+    return () if found is None or "+src" in version else tuple(map(int, found[0].split(".")))
 
 
 def _version_of_commit(line: str) -> str | None:
-    """Convert `UNIX_TIME HASH` to a version. Return None for any other text."""
+    """Convert a line that matches _COMMIT to a version. Return None for any other text."""
     found = _COMMIT.fullmatch(line)
     if found is None:
         return None
-    return f"{SERIES}.{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(found[1])))}+g{found[2]}"
+    if found["release"] and not found["since"]:
+        return found["release"]
+    release = max(LAST_RELEASE, found["release"] or "", key=_numbers)
+    committed = time.strftime("%Y%m%d%H%M%S", time.gmtime(int(found["time"])))
+    return f"{release}.{committed}+g{found['hash']}"[:MAX_LENGTH]
 
 
 def _read_head(root: Path) -> str:
-    """Return `UNIX_TIME HASH` of the checked-out commit, or "" if `root` is not a checkout of this project."""
+    """Describe the checked-out commit as ARCHIVE_FILE would. Return "" if `root` is no checkout of this project."""
     if not (root / ARCHIVE_FILE).is_file() or not (root / ".git").exists():
         return ""
+    commit = _run_git(root, "rev-list", "--timestamp", "--max-count=1", "HEAD", "--")
+    return commit and f"{commit} {_run_git(root, 'describe', '--tags', *_RELEASE_TAGS, 'HEAD')}"
+
+
+def _run_git(root: Path, *arguments: str) -> str:
+    """Return the output of a Git command in the checkout `root`, or "" if it fails."""
     import subprocess
 
     # Inside a Git hook, GIT_* variables describe another repository.
     environ = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     with suppress(OSError, subprocess.SubprocessError):
-        command = ["git", f"--git-dir={root / '.git'}", "rev-list", "--timestamp", "--max-count=1", "HEAD", "--"]
         done = subprocess.run(
-            invocation(command, environ),
+            invocation(["git", f"--git-dir={root / '.git'}", *arguments], environ),
             env=environ,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -104,4 +130,4 @@ def _version_of_files(package: Path) -> str:
     for name, file in sorted((file.relative_to(package.parent).as_posix(), file) for file in files):
         with suppress(OSError):
             digest.update(os.fsencode(name) + hashlib.sha256(file.read_bytes()).digest())
-    return f"{SERIES}.0+src{digest.hexdigest()[:12]}"
+    return f"{LAST_RELEASE}.0+src{digest.hexdigest()[:12]}"

@@ -35,6 +35,7 @@ from p2pmods.cli.terminal.output import (
 )
 from p2pmods.errors import UserError, printable
 from p2pmods.problems import HINT, Problem
+from p2pmods.version import short_version
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -136,7 +137,7 @@ def _peer_row(
         "unknown" if traffic is None else format_traffic(traffic["given"]),
         "unknown" if traffic is None else format_traffic(traffic["received"]),
         ", ".join(f"{counts['packages']:,} {verb}" for verb, counts in packages if counts["packages"]) or "-",
-        printable(peer.get("version") or "-"),
+        printable(short_version(peer.get("version") or "-")),
     )
 
 

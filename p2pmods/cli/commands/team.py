@@ -32,6 +32,7 @@ from p2pmods.config.values import TEAM_PORT, parse_teammates
 from p2pmods.control.team_health import membership_problems
 from p2pmods.errors import UsageError, printable
 from p2pmods.suggested_commands import suggest
+from p2pmods.version import short_version
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -183,7 +184,7 @@ def _member_row(member: TeamMember) -> tuple[str, ...]:
         else state_text("online", member)
         if member["is_online"]
         else seen,
-        printable(member["version"] or "-"),
+        printable(short_version(member["version"] or "-")),
         "current" if member["has_policy"] else "outdated",
     )
 
