@@ -8,10 +8,12 @@ import ast
 import sys
 from functools import cache
 from pathlib import Path
-
-import pytest
+from typing import TYPE_CHECKING
 
 import p2pmods
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 ROOT = Path(p2pmods.__file__).parent
 
@@ -88,8 +90,13 @@ def module_name(path: Path) -> str:
 NAMES = frozenset(map(module_name, (*MODULES, *SIMULATIONS)))
 
 
-def top_level_package(path: Path) -> str:
-    return path.relative_to(ROOT).parts[0].removesuffix(".py")
+def is_in(name: str, *packages: str) -> bool:
+    return any(f"{name}.".startswith(f"p2pmods.{package}.") for package in packages)
+
+
+@cache
+def syntax_of(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(encoding="utf-8"))
 
 
 @cache
@@ -98,7 +105,7 @@ def imports_of(path: Path) -> frozenset[str]:
     functions.
     """
     found: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in ast.walk(syntax_of(path)):
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -108,43 +115,50 @@ def imports_of(path: Path) -> frozenset[str]:
     return frozenset(found)
 
 
-def ids(path: Path) -> str:
-    return str(path.relative_to(ROOT))
+def find_imports(is_forbidden: Callable[[str, str], bool]) -> list[str]:
+    """Describe the product's imports for which `is_forbidden(importer, imported)` is true."""
+    return [
+        f"{module_name(path)} imports {name}"
+        for path in MODULES
+        for name in sorted(imports_of(path))
+        if is_forbidden(module_name(path), name)
+    ]
 
 
-@pytest.mark.parametrize("path", MODULES, ids=ids)
-def test_imports_point_downward_only(path: Path) -> None:
-    layer = layer_of(module_name(path))
-    if layer in ("", "__main__"):
-        return
-    for name in imports_of(path):
-        if name.startswith("p2pmods."):
-            other = layer_of(name)
-            assert HEIGHT[other] <= HEIGHT[layer], f"{layer} imports {name}, which lies above it"
+def test_imports_point_downward_only() -> None:
+    def points_upward(importer: str, imported: str) -> bool:
+        if layer_of(importer) in ("", "__main__") or not imported.startswith("p2pmods."):
+            return False
+        return HEIGHT[layer_of(imported)] > HEIGHT[layer_of(importer)]
+
+    assert find_imports(points_upward) == []
 
 
-@pytest.mark.parametrize("path", [p for p in MODULES if top_level_package(p) not in ("cli", "testing")], ids=ids)
-def test_the_node_does_not_import_the_test_fakes(path: Path) -> None:
-    assert not any(name.startswith("p2pmods.testing") for name in imports_of(path))
+def test_the_node_does_not_import_the_test_fakes() -> None:
+    def imports_fakes(importer: str, imported: str) -> bool:
+        return is_in(imported, "testing") and not is_in(importer, "cli", "testing")
+
+    assert find_imports(imports_fakes) == []
 
 
-@pytest.mark.parametrize("path", [p for p in MODULES if top_level_package(p) in SANS_IO], ids=ids)
-def test_sans_io_packages_import_no_io_modules(path: Path) -> None:
-    assert not {name.split(".")[0] for name in imports_of(path)} & IO_MODULES
+def test_sans_io_packages_import_no_io_modules() -> None:
+    def imports_io(importer: str, imported: str) -> bool:
+        return is_in(importer, *SANS_IO) and imported.partition(".")[0] in IO_MODULES
+
+    assert find_imports(imports_io) == []
 
 
-@pytest.mark.parametrize("path", MODULES, ids=ids)
-def test_modules_stay_small(path: Path) -> None:
-    assert len(path.read_text(encoding="utf-8").splitlines()) <= MAX_LINES
+def test_modules_stay_small() -> None:
+    assert [path for path in MODULES if len(path.read_text(encoding="utf-8").splitlines()) > MAX_LINES] == []
 
 
 def test_every_module_and_top_level_class_has_a_docstring() -> None:
     missing = []
     for path in MODULES:
-        tree = ast.parse(path.read_text(encoding="utf-8"))
+        tree = syntax_of(path)
         for node in (tree, *(node for node in tree.body if isinstance(node, ast.ClassDef))):
             if not ast.get_docstring(node):
-                missing.append(f"{ids(path)} {getattr(node, 'name', '')}")
+                missing.append(f"{module_name(path)} {getattr(node, 'name', '')}")
     assert missing == []
 
 

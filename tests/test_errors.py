@@ -47,6 +47,5 @@ def test_control_characters_in_an_error_are_escaped() -> None:
     assert describe_error(ValueError("a\x1b[2J\nb")) == "a\\x1b[2J\\nb"
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=lambda path: path.stem)
-def test_no_message_names_the_class_of_an_exception(path: Path) -> None:
-    assert "type(error).__name__" not in path.read_text(encoding="utf-8")
+def test_no_message_names_the_class_of_an_exception() -> None:
+    assert [path for path in SOURCES if "type(error).__name__" in path.read_text(encoding="utf-8")] == []
