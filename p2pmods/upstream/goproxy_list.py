@@ -278,7 +278,7 @@ class Upstream:
         """Return a snapshot for the status report, the metrics and the dashboard."""
         steps, hosts = self._clients_for(self.steps).steps, self._client.statistics()
         successes = [host.last_success for host in hosts if host.last_success is not None]
-        state = "offline" if self._reachability.is_offline else "online"
+        state = "offline" if self._reachability.is_offline or self._ends_at_dead_proxy(steps) else "online"
         if _is_off(steps):
             state = "off"
         return UpstreamStatistics(
@@ -294,6 +294,15 @@ class Upstream:
             ),
             not self._reachability.is_untried,
         )
+
+    def _ends_at_dead_proxy(self, steps: tuple[ProxyStep, ...]) -> bool:
+        """Return whether no request gets past the proxies that are down, even though other hosts may respond."""
+        for step in steps:
+            if step.url is None or not self._client.is_in_outage(step.url):
+                return False
+            if not step.fall_through_any:
+                break
+        return True
 
     async def _search(
         self,

@@ -161,6 +161,20 @@ async def test_unreachable_upstream_makes_the_node_offline_and_then_fails_fast(c
         await fetch_mod_source(upstreams)
 
 
+@pytest.mark.parametrize("goproxy", ["{dead}", "{dead},direct", "{dead},{live}", "{dead}|{live}", "{live},{dead}"])
+async def test_the_state_is_offline_exactly_if_downloads_fail_while_another_host_responds(
+    second: FakeUpstream, client: ProxyClient, goproxy: str
+) -> None:
+    await fetch_mod_source(upstream(second.url, client))  # as the checksum database would
+    upstreams = upstream(goproxy.format(dead=DEAD, live=second.url), client)
+    try:
+        await fetch_mod_source(upstreams)
+        expected = "online"
+    except Unavailable:
+        expected = "offline"
+    assert upstreams.statistics().state == expected
+
+
 async def test_dead_proxy_before_a_pipe_is_tried_only_once(second: FakeUpstream, client: ProxyClient) -> None:
     upstreams = upstream(f"{DEAD}|{second.url}", client)
     assert await fetch_mod_source(upstreams) == second.url

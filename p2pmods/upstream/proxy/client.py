@@ -353,6 +353,10 @@ class ProxyClient:
         """Return the statistics of each host contacted so far."""
         return tuple(host.statistics() for host in self._hosts.values())
 
+    def is_in_outage(self, base: str) -> bool:
+        """Return whether the proxy at the URL `base` has been contacted, and has stopped responding."""
+        return any(self.reachability.is_in_outage(host) for host, known in self._bases.items() if known == base)
+
     def network_changed(self) -> None:
         """Reset the circuit breakers, idle connections and link estimates, after a sleep or a change of address."""
         self._network_changed_at = trio.current_time()
