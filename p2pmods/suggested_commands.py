@@ -17,6 +17,11 @@ def suggest(command: str) -> str:
     return f"{before}p2pmods {arguments}{after}{dashes}{passthrough}"
 
 
+def setup_hint() -> str:
+    """Return the advice for a machine that is not set up. It omits `init`, which shares with the whole network."""
+    return f"run `{suggest('team create NAME')}` to create a team, or `{suggest('join INVITE')}` to join one"
+
+
 def set_node_selector(before: str, after: str) -> None:
     """Make suggested commands start with `before` and have `after` behind their flags.
 

@@ -36,7 +36,7 @@ from p2pmods.config.team_patterns import NO_PATTERNS
 from p2pmods.control.verdict import go_report
 from p2pmods.errors import UserError
 from p2pmods.store.datadir.lifecycle import is_locked
-from p2pmods.suggested_commands import suggest
+from p2pmods.suggested_commands import setup_hint, suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -90,10 +90,7 @@ def on(data: Path | None) -> None:
     directory = data_directory(data)
     record = read_off_record(directory)
     if record is None and read_setup_record(directory) is None and settings_for(directory) is None:
-        raise UserError(
-            "p2pmods is not set up yet",
-            hint=f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team",
-        )
+        raise UserError("p2pmods is not set up yet", hint=setup_hint())
     if record is not None:
         _plan_return(load_node_settings(directory), record)  # Fail before anything is changed.
     node, _ = ensure_running(directory, reinstalls=True)

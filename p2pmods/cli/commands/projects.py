@@ -18,7 +18,7 @@ from p2pmods.gocmd.arguments import plain_build
 from p2pmods.gocmd.build_mode import BuildMode
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.projects.required_files import no_project_error
-from p2pmods.suggested_commands import suggest
+from p2pmods.suggested_commands import setup_hint, suggest
 
 if TYPE_CHECKING:
     from p2pmods.gocmd.project import GoFiles
@@ -48,7 +48,7 @@ def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
         with connect_to_node(data) as node:
             node.post("projects", request)
     except NoStore as error:
-        raise UserError("p2pmods is not set up yet", hint=f"run `{suggest('init')}` first") from error
+        raise UserError("p2pmods is not set up yet", hint=setup_hint()) from error
     scope = " Its dependencies are not announced to your team." if is_local else ""
     echo(f"Added {printable(str(request['project']), 1000)}.{scope}")
 

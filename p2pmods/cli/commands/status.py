@@ -67,7 +67,7 @@ from p2pmods.control.team_health import saved_policy_problems
 from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, teams, verdict
 from p2pmods.errors import UserError, printable, printable_problem
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.suggested_commands import suggest
+from p2pmods.suggested_commands import setup_hint, suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -203,11 +203,13 @@ def next_step(report: StatusReport, data: Path) -> str:
     """Return the advice that goes with the verdict of `report`, or "" if the node is running and in use."""
     go = report["go"]
     if is_untouched(report, go):
-        return f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team"
+        return setup_hint()
     if report["api"] is None and not report["starts_on_demand"]:
         return start_hint(data)
     if go["uses_node"] or go["set_up"] or is_server(report):
         return ""
+    if not go.get("off") and not teams(report.get("swarms", [])):
+        return setup_hint()
     return f"run `{suggest('on' if go.get('off') else 'init')}` to make `go` use it"
 
 

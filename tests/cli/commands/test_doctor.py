@@ -87,7 +87,7 @@ async def test_healthy_node_passes_every_check(world: World) -> None:
 async def test_fresh_machine_is_told_that_nothing_is_set_up(world: World) -> None:
     output = (await world.p2pmods("doctor")).out
     assert "not set up yet" in output
-    assert "p2pmods init" in output
+    assert "p2pmods team create" in output
     assert "No problems found" not in output
     report = json.loads((await world.p2pmods("doctor", "--json")).out)
     assert report["set_up"] is False

@@ -171,10 +171,12 @@ def test_status_shows_disk_usage_and_eviction(used: int, limit: int | None, expe
     assert ("%" in line) == (limit is not None)
 
 
-async def test_fresh_machine_is_pointed_to_init_and_left_untouched(world: World) -> None:
+async def test_fresh_machine_is_pointed_to_a_team_and_left_untouched(world: World) -> None:
     first, hint = (await world.p2pmods("status")).out.splitlines()
     assert first == "p2pmods is not set up yet."
-    assert "p2pmods init" in hint
+    assert "p2pmods team create" in hint
+    assert "p2pmods join" in hint
+    assert "init" not in hint
     assert not world.data.exists()
 
 
