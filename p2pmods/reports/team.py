@@ -15,6 +15,7 @@ class TeamMember(TypedDict):
     has_left: bool  # only an administrator is listed after it has left
     last_seen: float | None  # None if this node has never been connected to it
     version: str | None
+    short_version: NotRequired[str | None]  # as tables show it
     has_policy: bool | None  # whether it has confirmed that it applies the current policy
     invite: str | None  # the ID of the invite with which it joined
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.config.machine_labels import node_label
 from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import printable
-from p2pmods.version import installed_version
+from p2pmods.version import installed_version, short_version
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -81,6 +81,7 @@ class TeamView:
             member["has_policy"] = latest is None or bool(profile and profile.policy == latest.signed.id)
             if profile is not None:
                 member["name"], member["version"] = profile.name or None, printable(profile.version)
+        member["short_version"] = member["version"] and short_version(member["version"])
         return member
 
     def _non_members(self) -> list[NonMember]:

@@ -6,6 +6,7 @@ import os
 import shutil
 import time
 from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -21,6 +22,7 @@ from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.projects.go_sessions import GoSessions
 from p2pmods.projects.session_stats import SessionStats
+from p2pmods.team.report import TeamView
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.api import test_go_sessions as plain
 from tests.api.test_dashboard import session
@@ -43,6 +45,7 @@ FLAGS = (
 )
 TIMEOUT = 15.0  # Seconds.
 FAST_TIMERS = "const later = setTimeout; window.setTimeout = (work, time) => later(work, time / 10)"
+SKIP_A_MINUTE = "const now = performance.now.bind(performance); performance.now = () => now() + 60_000"
 # Markup, a color escape and a right-to-left override.
 HOSTILE = "<img src=x onerror=document.title='pwned'>\x1b[31m\u202egnp.exe"
 SHOWN = "<img src=x onerror=document.title='pwned'>\\u{1b}[31m\\u{202e}gnp.exe"
@@ -67,6 +70,9 @@ class Page:
 
     def text(self, selector: str = "body") -> str:
         return str(self.run("return document.querySelector(arguments[0]).innerText", selector))
+
+    def is_shown(self, selector: str) -> bool:
+        return bool(self.run("return document.querySelector(arguments[0]).checkVisibility()", selector))
 
     def wait(self, condition: Callable[[], object]) -> None:
         WebDriverWait(self.driver, TIMEOUT, 0.05).until(lambda _: condition())
@@ -143,15 +149,18 @@ async def test_dashboard_shows_transfers_between_peers(world: World, page: Page)
         await wait_met(cedar, ann)
         await wait_offered(ann)
         await open_page(page, ann)
-        await in_thread(page.wait_text, "cedar", "#machines")
+        assert not page.is_shown("#activity")
         await ann.file(WIDGET, "zip")
         await in_thread(page.wait_text, "from cedar", "#transfers")
+        assert page.is_shown("#activity")
         assert str(WIDGET) in page.text("#transfers")
+        assert "cedar" in page.text("#machines")
         await in_thread(page.wait_text, "from teammates, nothing from upstream", "#headline")
+        page.run(SKIP_A_MINUTE)
+        await in_thread(page.wait, lambda: not page.is_shown("#activity"))
         await open_page(page, cedar)
         await in_thread(page.wait_text, "Uploaded ", "#headline")
         assert page.text("#headline").endswith(" to 1 teammate.")
-        await in_thread(page.wait_text, "to ann", "#transfers")
         assert page.problems() == []
 
 
@@ -182,11 +191,64 @@ def quiet_peer(node: str, name: str) -> dict[str, Any]:
     return about | link | {"swarms": ["public"], "teammate": False, "not_uploading": None}
 
 
+def downloading_from(peers: list[dict[str, Any]]) -> Callable[[object], list[dict[str, Any]]]:
+    """Return a replacement for `peers_in_all_swarms`, in which more bytes have arrived from `peers` at each call."""
+    calls = count(1)
+    return lambda _: [peer | {"received": {"files": 1, "bytes": 1000 * next(calls)}} for peer in peers]
+
+
+def team_member(number: int, **changes: object) -> dict[str, Any]:
+    about = {"node_id": f"{number:08}".ljust(52, "a"), "name": f"laptop-{number}", "role": "member", "invite": None}
+    state = {"is_self": False, "is_online": True, "not_uploading": None, "has_left": False, "has_policy": True}
+    return about | state | {"last_seen": time.time(), "version": "0.2.0", "short_version": "0.2.0"} | changes
+
+
+# The rows of a table that are completely visible without scrolling the page or the table.
+VISIBLE_ROWS = """
+const table = document.querySelector(arguments[0]);
+const limit = Math.min(innerHeight, table.getBoundingClientRect().bottom + 1);
+const rows = [...table.querySelectorAll("tbody tr")];
+return rows.filter((row) => row.getBoundingClientRect().bottom <= limit).map((row) => row.innerText);
+"""
+
+
+@pytest.mark.parametrize("size", [4, 200])
+async def test_the_first_screen_shows_the_projects_and_who_cannot_supply_modules(
+    world: World, page: Page, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, size: int
+) -> None:
+    members = [team_member(0, is_self=True), *map(team_member, range(1, size - 2))]
+    members.append(team_member(size - 2, is_online=False, last_seen=time.time() - 30.5 * 86400))
+    members.append(team_member(size - 1, not_uploading="on battery"))
+    team = {"name": "office", "id": None, "members": members, "non_members": [], "invites": [], "membership": None}
+    monkeypatch.setattr(TeamView, "report", lambda _: team)
+    async with world.node(**world.meshed()) as node:
+        for name in ("api", "billing", "tools", "web"):
+            write_files(tmp_path / name, {"go.mod": "require (" if name == "tools" else "module m\ngo 1.21\n"})
+            await node.control("POST", "sessions", {"go_sum": "", "project": str(tmp_path / name)})
+        screen = {"width": 1280, "height": 900, "deviceScaleFactor": 1, "mobile": False}
+        page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
+        await open_page(page, node)
+        await in_thread(page.wait_text, "3 of 4 projects can build offline", "#projects-summary")
+        projects, rows = page.run(VISIBLE_ROWS, "#projects"), page.run(VISIBLE_ROWS, "#members")
+        assert len(projects) == 4
+        assert projects[0].split()[:2] == ["tools", "unknown:"]
+        assert f"{size - 3} of {size - 1} teammates can supply modules" in page.text("#members-summary")
+        assert len(rows) >= 4
+        assert rows[0].startswith(f"laptop-{size - 1}\tno (on battery)")
+        assert rows[1].startswith(f"laptop-{size - 2}\tno (offline for 30 days)")
+        assert page.text().count(f"laptop-{size - 1}") == 1
+        assert page.run("return document.querySelectorAll('#members tbody tr').length") == size
+        assert page.run("return document.documentElement.scrollHeight") < 2000
+        assert page.problems() == []
+
+
 async def test_dashboard_shows_the_verdict_the_team_and_compiled_packages(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     teammate = quiet_peer("a" * 52, "ann") | {"swarms": ["office"], "teammate": True}
-    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: [quiet_peer("b" * 52, "ann"), teammate])
+    monkeypatch.setattr(
+        MeshCommands, "peers_in_all_swarms", downloading_from([quiet_peer("b" * 52, "ann"), teammate])
+    )
     traffic = {"given": {"packages": 0, "bytes": 0}, "received": {"packages": 362, "bytes": 9_000_000}}
     monkeypatch.setattr(BuildCache, "traffic", lambda _: traffic | {"peers": {teammate["node_id"]: traffic}})
     build = {"command": "go build", "directory": "/src", "count": 1, "at": 1.0, "running": False}
@@ -201,12 +263,12 @@ async def test_dashboard_shows_the_verdict_the_team_and_compiled_packages(
         assert "p2pmods init" in page.text("#attention")
         for text in ("Team office", "corp.example", "Closed to the LAN"):
             assert text in page.text("#swarms")
-        assert "1 teammate and 1 other peer are online" in page.text("#lead")
-        assert page.text("#machines .teammate").split() == ["ann", "teammate"]
-        assert "not a teammate" in page.text("#machines")
+        await in_thread(page.wait_text, "from ann (not a teammate)", "#transfers")
+        assert page.text("#machines .teammate").startswith("ann")
         assert "362 compiled packages from teammates" in page.text("#headline")
         assert "362 compiled packages from 1 teammate" in page.text("#commands")
-        assert "362 compiled packages" in page.text("#transfers")
+        traffic["received"] = {"packages": 400, "bytes": 10_000_000}
+        await in_thread(page.wait_text, "400 compiled packages", "#transfers")
         assert page.problems() == []
 
 
@@ -214,12 +276,14 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     peer = {**quiet_peer("a" * 52, HOSTILE), "address": HOSTILE, "receiving": HOSTILE}
-    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: [peer])
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", downloading_from([peer]))
+    team = {"name": "office", "members": [team_member(1, name=HOSTILE, not_uploading=HOSTILE)], "invites": []}
+    monkeypatch.setattr(TeamView, "report", lambda _: team)
     project = tmp_path / HOSTILE.replace("/", "")
     hashes = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
     go_mod = f"module example.com/main\ngo 1.21\nrequire {WIDGET.path} {WIDGET.version}\n"
     write_files(project, {"go.mod": go_mod, "go.sum": hashes, "broken/go.mod": "require ("})
-    async with world.node() as node:
+    async with world.node(**world.meshed()) as node:
         source = Source(SourceKind.UPSTREAM, HOSTILE, 1.0)
         node.node.store.refuse(FileKey(WIDGET, FileKind.ZIP), source, HOSTILE)
         node.node.store.raise_alarm(f"other:{HOSTILE}", HOSTILE)
@@ -227,7 +291,7 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
             await node.control("POST", "sessions", {"go_sum": hashes, "project": str(directory)})
         await open_page(page, node)
         page.run("for (const one of document.querySelectorAll('main > details')) one.open = true")
-        for selector in ("#machines", "#projects", "#peers", "#refused"):
+        for selector in ("#machines", "#transfers", "#projects", "#members", "#peers", "#refused"):
             await in_thread(page.wait_text, SHOWN, selector)
         await in_thread(page.wait_text, "gnp.exe", "#alarms")
         assert "unterminated block" in page.text("#projects")
@@ -252,7 +316,7 @@ async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
         await in_thread(add_rows, store, stored, 10_000)
         await open_page(page, node)
         await in_thread(page.wait_text, "10,001 versions", "#found")
-        await in_thread(page.wait_text, "300 peers", "#lead")
+        await in_thread(page.wait_text, "(300)", "#peers")
         page.driver.find_element("id", "search").send_keys("acme/lib77")
         started_at = time.monotonic()
         await in_thread(page.wait_text, "100 of 111 matches", "#found")
@@ -300,7 +364,7 @@ return faint;
 async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
     names = ["ann", "cedar", "a-build-server-of-the-platform-team-in-the-cellar", "mac-mini", "zoe", "eve", "desk-7"]
     peers: list[dict[str, Any]] = []
-    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: peers)
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", downloading_from(peers))
     async with world.node() as node:
         await open_page(page, node)
         for name in names:
@@ -316,32 +380,31 @@ async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: py
 async def test_updates_keep_the_layout_and_the_focus(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(8)]
-    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: peers)
-    search_position = "return document.getElementById('search').getBoundingClientRect().top"
+    peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(2)]
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", downloading_from(peers))
+    position_below = "return document.getElementById('summary-title').offsetTop"
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "zip")
         await open_page(page, node)
-        await in_thread(page.wait_text, "desk-7", "#machines")
+        await in_thread(page.wait_text, "desk-1", "#machines")
         await in_thread(page.wait_text, str(WIDGET), "#modules")
         page.run("document.querySelector('#modules summary').focus()")
-        before = page.run(search_position)
-        for peer in peers:
-            peer["received"] = {"files": 1, "bytes": 10_000_000}
+        before = page.run(position_below)
+        peers += [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(2, 8)]
         await in_thread(page.wait_text, "from desk-7", "#transfers")
-        assert page.run(search_position) == before
+        assert page.run(position_below) == before
         await node.file(world.publish(ModuleVersion("example.org/acme/later", "v1.0.0")), "zip")
         await in_thread(page.wait_text, "2 modules", "#summary")
         await in_thread(page.driver.execute_async_script, "setTimeout(arguments[0], 3000)")
         assert page.run("return document.activeElement.innerText").startswith(str(WIDGET))
 
 
-def add_rows(store: Any, stored: Any, count: int) -> None:
-    """Add index rows for `count` other modules, copied from `stored`."""
+def add_rows(store: Any, stored: Any, number: int) -> None:
+    """Add index rows for `number` other modules, copied from `stored`."""
     from dataclasses import replace
 
-    keys = [FileKey(ModuleVersion(f"example.org/acme/lib{i}", "v1.0.0"), FileKind.ZIP) for i in range(count)]
+    keys = [FileKey(ModuleVersion(f"example.org/acme/lib{i}", "v1.0.0"), FileKind.ZIP) for i in range(number)]
     store._core.rows.put_many(replace(stored, key=key, path=store._core.layout.file(key)) for key in keys)
 
 

@@ -66,6 +66,22 @@ export function command(text, effect) {
   return el("span.command", el("code", text), navigator.clipboard ? copy : null, effect ? el("small", effect) : null);
 }
 
+/** Render a table whose first column names the rows, or `none` if it has no rows. */
+export function table(head, rows, none) {
+  if (!rows.length) return el("p.soft", none);
+  const cells = (row) =>
+    row.map((cell, i) => (i ? el("td", { "data-head": head[i] }, cell) : el("th", { scope: "row" }, cell)));
+  const titles = head.map((title) => el("th", { scope: "col" }, title));
+  return el(
+    "table",
+    el("thead", el("tr", titles)),
+    el(
+      "tbody",
+      rows.map((row) => el("tr", cells(row))),
+    ),
+  );
+}
+
 /** Render the parts of `text` that are in backticks as code. */
 export const withCode = (text) => text.split("`").map((part, i) => (i % 2 ? el("code", part) : part));
 

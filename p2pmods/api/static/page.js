@@ -2,22 +2,22 @@
 // All untrusted text passes through `sanitize` and is inserted only as text nodes.
 
 import {
-  $, ago, command, count, displayName, duration, el, fill, sanitize, shellQuote, size, withCode,
+  $, ago, command, count, displayName, duration, el, fill, sanitize, shellQuote, size, table, withCode,
 } from "./format.js";
 
 const API = "/-/api/v1/";
 const STORAGE_KEY = "p2pmods-key"; // in the tab's session storage
 const LINK_FRAGMENT = /^#[\w-]{32}$/; // the fragment that `p2pmods open` appends to the URL
 const MAX_DRAWN_PEERS = 9; // peers drawn around this machine
-const MAX_ROWS = 8; // rows in the lists of transfers, commands, alarms and recent modules
-const MAX_OFFLINE_NAMES = 3; // offline teammates that are named for each team
+const MAX_ROWS = 8; // rows in the lists of transfers, commands and alarms
+const MAX_RECENT_MODULES = 3; // rows below an empty search field
 const ACTIVE_POLL_INTERVAL = 1000; // milliseconds between polls of `live` during a transfer
 const IDLE_POLL_INTERVAL = 2000; // milliseconds between polls of `live` otherwise
 const IDLE_STATUS_INTERVAL = 15000; // milliseconds between polls of `status`, for which the node counts its cache
 const ACTIVE_STATUS_INTERVAL = 3000; // milliseconds between polls of `status` during a transfer, to keep totals in step
-const MAX_PROJECTS = 8; // `p2pmods projects` lists all of them
 const LOAD_DIVISOR = 20; // polling may use at most 1/20 of the node's time
 const JUST_NOW_DURATION = 6000; // milliseconds for which a finished transfer is shown as "just now"
+const TRANSFER_DURATION = 30000; // milliseconds for which it is shown at all, which spans the pauses of a build
 
 const sleep = (time) => new Promise((done) => setTimeout(done, time));
 
@@ -78,6 +78,7 @@ const guarded = (work) => async () => {
 
 let live = null; // the latest response of `live`
 let status = null; // the latest response of `status`
+let teamReports = []; // the teams in the latest response of `teams`
 let byteTotals = null; // keyed by "[packages] from|to ID" and "upstream"; null after the tab was hidden
 let measuredAt = 0; // when `byteTotals` was sampled
 let rates = new Map(); // bytes per second, with the keys of `byteTotals`
@@ -148,10 +149,11 @@ function drawVerdict({ ok, text, attention }) {
 function verdict() {
   const { ok, text, attention } = status.verdict;
   if (status.go.uses_node || status.go.set_up || status.https || status.serves_remote) return status.verdict;
-  const setup = hint(status.go.off ? "on" : "init");
+  const commands = status.go.off ? ["on"] : teams().length ? ["init"] : ["team create NAME", "join INVITE"];
+  const setup = commands.map((name) => `\`${hint(name)}\``).join(" or ");
   const advice = {
     text: "GOPROXY in Go's env file does not begin with this node",
-    hint: `run \`${setup}\` to make \`go\` use it`,
+    hint: `run ${setup} to make \`go\` use it`,
   };
   return { ok, text, attention: [...attention, advice] };
 }
@@ -213,33 +215,33 @@ function drawHeadline() {
     bar.style.flexGrow = [fromPeers, fromUpstream][i];
     bar.hidden = ![fromPeers, fromUpstream][i];
   });
-  const online = live.peers.filter(isOnline);
-  const teammates = online.filter((peer) => peer.teammate).length;
-  const others = online.length - teammates;
-  const noun = teams().length ? "other peer" : "peer";
-  const who = [teammates && count(teammates, "teammate"), others && count(others, noun)];
-  const presence = online.length
-    ? `${who.filter(Boolean).join(" and ")} ${online.length === 1 ? "is" : "are"} online.`
-    : `No ${teams().length ? "teammates" : "peers"} are online.`;
   const since = totals.isSinceStart || !(downloaded || fromUpstream || uploaded)
     ? `The node started ${duration(status.uptime_s)} ago.`
     : "Nothing has been downloaded or uploaded since the node started.";
   const saved = totals.saved ? `Delta downloads saved ${size(totals.saved)}. ` : "";
-  $("lead").textContent = `${saved}${since} ${presence}`;
+  $("lead").textContent = `${saved}${since}`;
+}
+
+/** Describe a team's policy and its open invites. */
+function teamNotes({ invites, membership }) {
+  const policy = membership?.policy;
+  const cooldown = policy?.cooldown ? `a cooldown of ${count(policy.cooldown, "day")}` : "no cooldown";
+  const open = invites.map(({ label, expires }) =>
+    label ? `the CI value ${label}` : `an invite that expires in ${duration(expires - Date.now() / 1000)}`,
+  );
+  return [
+    policy && `Policy by ${policy.author}: ${count(policy.rules, "rule")} and ${cooldown}`,
+    open.length && `Open invites: ${open.join("; ")}`,
+  ];
 }
 
 /** List each team with what it shares, and say whether machines outside the teams can connect. */
 function drawSwarms() {
-  const nameList = (members) => {
-    const shown = members.slice(0, MAX_OFFLINE_NAMES).map((member) => member.name ?? peerName(member.node_id));
-    return shown.join(", ") + (members.length > shown.length ? ` and ${members.length - shown.length} more` : "");
-  };
-  const rows = teams().map(({ name, members, offline, address, patterns }) => [
+  const rows = teams().map(({ name, address, patterns }) => [
     `Team ${name}`,
-    address ? `${count(members, "teammate")} online` : "not connected",
-    offline?.length && `Offline: ${nameList(offline)}`,
+    address ? `listening on ${address}` : "not connected",
     patterns ? `Private modules: ${patterns.replaceAll(",", ", ")}` : "No private modules",
-    address && `Listening on ${address}`,
+    ...teamNotes(teamReports.find((team) => team.name === name) ?? { invites: [] }),
   ]);
   const open = live.swarms.find((swarm) => !swarm.team);
   if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
@@ -266,13 +268,14 @@ function drawSwarms() {
   );
 }
 
-/** Draw this machine in the center, its peers around it, and a line for each transfer. On a phone this is a grid. */
+/** Draw this machine in the center, around it the peers in `transfers`, and a line for each running transfer. */
 function drawNetwork() {
   const speed = (peer) => peerRate("from", peer.node_id) + peerRate("to", peer.node_id);
   const total = (peer) => peer.given.bytes + peer.received.bytes;
-  const online = live.peers.filter(isOnline);
-  online.sort((a, b) => speed(b) - speed(a) || b.teammate - a.teammate || total(b) - total(a));
-  const around = online.slice(0, MAX_DRAWN_PEERS).map((peer) => {
+  const nodes = new Set([...transfers.values()].map(({ node }) => node));
+  const active = live.peers.filter((peer) => nodes.has(peer.node_id));
+  active.sort((a, b) => speed(b) - speed(a) || b.teammate - a.teammate || total(b) - total(a));
+  const around = active.slice(0, MAX_DRAWN_PEERS).map((peer) => {
     const [into, from] = [peerRate("from", peer.node_id), peerRate("to", peer.node_id)];
     const text = into || from ? (into >= from ? `sending ${size(into)}/s` : `receiving ${size(from)}/s`) : "";
     const [kind, role] = peer.teammate ? ["teammate", "teammate"] : [text ? "busy" : "", "not a teammate"];
@@ -290,8 +293,8 @@ function drawNetwork() {
     item.y = middle.y + 34 * Math.sin(angle);
     item.side = item.y < middle.y - 1 ? ".above" : "";
   });
-  const more = online.length - MAX_DRAWN_PEERS;
-  const text = more > 0 ? `${count(more, "more peer")} online` : status.name ? "this machine" : "";
+  const more = active.length - MAX_DRAWN_PEERS;
+  const text = more > 0 ? `and ${count(more, "more peer")}` : status.name ? "this machine" : "";
   $("network").classList.toggle("few", isSmall);
   fill("machines", [{ ...middle, name: status.name ?? "this machine", kind: "me", text }, ...around], (all) =>
     all.map(machine),
@@ -321,47 +324,39 @@ function flows(middle, { x, y, kind, into, from }) {
   return from ? [...lines, line(middle, { x, y }, kind, from)] : lines;
 }
 
-const transfers = new Map(); // the key in `rates` -> [what, when, speed, color, who]
+const transfers = new Map(); // the key in `rates` -> a running or recent transfer, in the order in which they started
 
-function drawTransfers() {
-  for (const transfer of transfers.values()) transfer[2] = 0;
-  const add = (key, who, what, color) => {
-    if (rate(key)) transfers.set(key, [what ?? "metadata", measuredAt, rate(key), color, who]);
-    else if (what && !transfers.has(key)) transfers.set(key, [what, null, 0, color, who]); // it predates this page load
+function recordTransfers() {
+  const add = (key, node, who, what) => {
+    if (rate(key)) transfers.set(key, { key, node, who, what: what ?? "metadata", at: measuredAt });
   };
-  const packages = (traffic) => (traffic.bytes ? count(traffic.packages, "compiled package") : null);
+  const packages = (traffic) => count(traffic.packages, "compiled package");
   for (const peer of live.peers) {
+    const node = peer.node_id;
     // Anyone can choose a teammate's name.
-    const name = `${peerName(peer.node_id)}${teams().length && !peer.teammate ? " (not a teammate)" : ""}`;
-    add(`from ${peer.node_id}`, `from ${name}`, peer.receiving, "in");
-    add(`to ${peer.node_id}`, `to ${name}`, peer.giving, "in");
-    add(`packages from ${peer.node_id}`, `from ${name}`, packages(packageTraffic(peer).received), "in");
-    add(`packages to ${peer.node_id}`, `to ${name}`, packages(packageTraffic(peer).given), "in");
+    const name = `${peerName(node)}${teams().length && !peer.teammate ? " (not a teammate)" : ""}`;
+    add(`from ${node}`, node, `from ${name}`, peer.receiving);
+    add(`to ${node}`, node, `to ${name}`, peer.giving);
+    add(`packages from ${node}`, node, `from ${name}`, packages(packageTraffic(peer).received));
+    add(`packages to ${node}`, node, `to ${name}`, packages(packageTraffic(peer).given));
   }
   const [first, ...others] = live.upstream.fetching;
-  add("upstream", "from upstream", others.length ? `${first} and ${others.length} more` : first, "out");
-  const when = (at) => {
-    if (at === null) return "earlier";
-    return measuredAt - at > JUST_NOW_DURATION ? `${duration((measuredAt - at) / 1000)} ago` : "just now";
-  };
-  const fastest = new Set([...transfers.values()].sort((a, b) => b[2] - a[2] || b[1] - a[1]).slice(0, MAX_ROWS));
-  const rows = [...transfers].filter(([, transfer]) => fastest.has(transfer)); // in the order in which they started
-  rows.sort(([, a], [, b]) => !a[2] - !b[2] || (a[2] ? 0 : b[1] - a[1])); // finished ones last, newest first
-  const data = rows.map(([, [what, at, speed, color, who]]) => [
-    what,
-    who,
-    speed ? `${size(speed)}/s` : when(at),
-    color,
-  ]);
-  const isAlone = live.mesh.state !== "off" && !live.peers.some(isOnline);
-  const expected = teams().length ? "Your teammates" : "Other machines on your LAN";
-  const none = isAlone ? `${expected} appear here when they run p2pmods.` : "No recent transfers.";
-  fill("transfers", data.length ? data : none, () =>
-    data.length
-      ? data.map(([what, who, speed, color]) =>
-          el("li", el("code", what), el("span.now", el(`span.${color}`, who), ` ${speed}`)),
-        )
-      : el("li.soft", none),
+  add("upstream", null, "from upstream", others.length ? `${first} and ${others.length} more` : first);
+  for (const { key, at } of transfers.values()) if (measuredAt - at > TRANSFER_DURATION) transfers.delete(key);
+}
+
+function drawTransfers() {
+  $("activity").hidden = !transfers.size;
+  const all = [...transfers.values()];
+  const fastest = new Set([...all].sort((a, b) => rate(b.key) - rate(a.key) || b.at - a.at).slice(0, MAX_ROWS));
+  const shown = all.filter((item) => fastest.has(item)).sort((a, b) => b.at - a.at);
+  const when = (at) => (measuredAt - at > JUST_NOW_DURATION ? "seconds ago" : "just now");
+  const state = ({ key, at }) => (rate(key) ? `${size(rate(key))}/s` : when(at));
+  const rows = shown.map((item) => [item.what, item.node ? "in" : "out", item.who, state(item)]);
+  fill("transfers", rows, () =>
+    rows.map(([what, color, who, speed]) =>
+      el("li", el("code", what), el("span.now", el(`span.${color}`, who), ` ${speed}`)),
+    ),
   );
 }
 
@@ -403,43 +398,99 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
 
 function copiesText({ copies, local }) {
   if (!copies) return local && "local only";
+  if (!copies.total) return "no complete copy";
   const total = copies.total === 1 ? "only on this machine" : `${copies.total} copies, ${copies.online} online`;
   return `${total}${copies.partial ? ", partly replicated" : ""}`;
 }
 
+/** Show a section's answer beside its title. */
+function drawAnswer(id, isGood, text) {
+  fill(id, [isGood, text], () => el(isGood ? "span.in" : "span.out", text));
+}
+
+/** Say whether a project can build offline and, if not, why and what to run. */
+function readiness({ directory, modules, missing, refused = 0, refusal, problem, direct = 0 }) {
+  if (!missing) return el("span.in", `ready, ${count(modules, "module")}`);
+  const absent = missing - refused; // `get` cannot download a refused file
+  const path = !problem && absent > direct ? shellQuote(directory) : null;
+  return [
+    el("span.out", problem ? `unknown: ${problem}` : refusal || `${count(absent, "file")} missing`),
+    refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
+    direct ? el("span.line", withCode("private modules must be in Go's module cache: run `go mod download`")) : null,
+    path ? command(hint(`get ${path}`)) : null,
+  ];
+}
+
 function drawProjects(report) {
-  // Those that need attention come first, because only a few are shown.
-  const known = report.projects.filter(({ exists }) => exists).sort((a, b) => !a.missing - !b.missing);
-  const projects = known.slice(0, MAX_PROJECTS);
-  if (known.length > projects.length) projects.push({ more: known.length - projects.length });
-  fill("projects", projects, () => {
-    if (!projects.length)
-      return el(
-        "li",
-        el("span.soft.wide", "No projects yet. Build one, or run this in its directory:"),
-        el("span.wide", command(hint("projects add"))),
-      );
-    return projects.map(({ directory, modules, missing, refused, refusal, problem, direct, more, ...project }) => {
-      if (more) return el("li", el("span.soft.wide", `${count(more, "more project")}: `, command(hint("projects"))));
-      const absent = missing - (refused ?? 0); // `get` cannot download a refused file
-      const path = !problem && absent > (direct ?? 0) ? shellQuote(directory) : null;
-      const unknown = problem && `may not build offline: ${problem}`;
-      const [ready, copies] = [`ready, ${count(modules, "module")}`, copiesText(project)];
-      return el(
-        "li",
-        el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
-        el(
-          "span.now",
-          unknown || refusal || (absent ? `may not build offline: ${count(absent, "file")} missing` : ready),
-          refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
-          direct ? el("span.line", "private modules must be in Go's module cache: run go mod download") : null,
-          copies && el("span.line", copies),
-        ),
-        el("small.wide", directory),
-        path ? el("span.wide", command(hint(`get ${path}`))) : null,
-      );
-    });
-  });
+  const projects = report.projects.filter(({ exists }) => exists).sort((a, b) => !a.missing - !b.missing);
+  const unready = projects.filter(({ missing }) => missing).length;
+  const answer = `${projects.length - unready} of ${count(projects.length, "project")} can build offline.`;
+  drawAnswer("projects-summary", !unready, projects.length ? answer : "");
+  const row = (project) => [
+    project.directory.split(/[\\/]/).pop(),
+    readiness(project),
+    copiesText(project) || "–",
+    el("span.soft", project.directory),
+  ];
+  const none = ["No projects yet. Build one, or run this in its directory:", command(hint("projects add"))];
+  const head = ["Project", "Offline build", "Copies", "Directory"];
+  fill("projects", projects, () => table(head, projects.map(row), none));
+}
+
+/** Return why a member cannot supply modules to the team, or null if it can. */
+function whyNotSupplying({ is_self, is_online, has_left, last_seen, not_uploading }) {
+  if (has_left) return "has left";
+  if (!is_online) return last_seen && !is_self ? `offline for ${duration(Date.now() / 1000 - last_seen)}` : "offline";
+  if (!is_self) return not_uploading ?? null;
+  return live.mesh.state === "paused" ? "paused" : (live.mesh.reluctance ?? null);
+}
+
+/** Return a peer's cells for its address and its traffic. */
+function linkCells(peer) {
+  if (!peer) return ["", "", ""];
+  const traffic = (direction) => amount(peer[direction].bytes, packageTraffic(peer)[direction].packages) || "–";
+  const latency = peer.rtt_ms == null ? "" : ` (${Math.ceil(peer.rtt_ms)} ms)`;
+  return [`${peer.address ?? "–"}${latency}`, traffic("received"), traffic("given")];
+}
+
+/** List the members of all teams, beginning with those that need attention. */
+function drawMembers() {
+  $("team").hidden = !teamReports.length;
+  const peers = new Map(live.peers.map((peer) => [peer.node_id, peer]));
+  const members = teamReports.flatMap((team) =>
+    team.members.map((member) => ({ ...member, team: team.name, reason: whyNotSupplying(member) })),
+  );
+  const rank = ({ is_online, reason, has_policy }) =>
+    [is_online && reason, is_online && has_policy === false, reason, true].findIndex(Boolean);
+  members.sort((a, b) => rank(a) - rank(b) || (a.name ?? "~").localeCompare(b.name ?? "~"));
+
+  const teammates = members.filter((member) => !member.is_self && !member.has_left);
+  const countMachines = (some) => new Set(some.map((member) => member.node_id)).size;
+  const supplying = countMachines(teammates.filter((member) => !member.reason));
+  const answer = `${supplying} of ${count(countMachines(teammates), "teammate")} can supply modules.`;
+  drawAnswer("members-summary", supplying > 0, teammates.length ? answer : "No teammate has joined yet.");
+
+  const rows = members.map((member) => ({
+    name: member.name ?? "–",
+    notes: [member.is_self && "this machine", member.role !== "member" && member.role, teamReports[1] && member.team],
+    id: member.node_id.slice(0, 8),
+    reason: member.reason,
+    isOutdated: member.has_policy === false,
+    version: member.short_version ?? "–",
+    link: linkCells(peers.get(member.node_id)),
+  }));
+  const cells = ({ name, notes, id, reason, isOutdated, version, link }) => [
+    [name, el("span.soft", notes.filter(Boolean).map((note) => ` · ${note}`))],
+    [
+      reason ? el("span.out", `no (${reason})`) : el("span.in", "yes"),
+      isOutdated && el("span.line.out", "outdated policy"),
+    ],
+    el("code.whole", id),
+    el("span.whole", version),
+    ...link,
+  ];
+  const head = ["Member", "Supplies modules", "ID", "Version", "Address", "Downloaded", "Uploaded"];
+  fill("members", rows, () => table(head, rows.map(cells), "This machine has not joined the team yet."));
 }
 
 function uploadsText(uploads) {
@@ -592,79 +643,30 @@ async function search() {
   }
   if (text !== latestQuery) return; // the user has typed more in the meantime
   $("found").textContent = note;
-  fill("modules", modules.slice(0, text ? undefined : MAX_ROWS), (all) => all.map(moduleRow));
+  fill("modules", modules.slice(0, text ? undefined : MAX_RECENT_MODULES), (all) => all.map(moduleRow));
 }
 
 // Collapsible panels
 
-function table(head, rows, none) {
-  if (!rows.length) return el("p.soft", none);
-  const cells = (row) =>
-    row.map((cell, i) => (i ? el("td", { "data-head": head[i] }, cell) : el("th", { scope: "row" }, cell)));
-  const titles = head.map((title) => el("th", { scope: "col" }, title));
-  return el(
-    "table",
-    el("thead", el("tr", titles)),
-    el(
-      "tbody",
-      rows.map((row) => el("tr", cells(row))),
-    ),
-  );
-}
-
-/** Render a team's members, its policy and its open invites. */
-function teamSection({ name, members, invites, membership }) {
-  const seen = (member) => {
-    const { is_self, is_online, has_left, last_seen } = member;
-    if (is_self || has_left) return is_self ? "this machine" : "has left";
-    return is_online ? stateText("online", member) : last_seen ? ago(last_seen) : "never";
-  };
-  const rows = members.map((member) => [
-    member.name ?? "–",
-    el("code", member.node_id.slice(0, 8)),
-    member.role,
-    seen(member),
-    member.version ?? "–",
-    ...(membership ? [member.has_policy ? "current" : "outdated"] : []),
-  ]);
-  const head = ["Member", "ID", "Role", "Last seen", "Version", ...(membership ? ["Policy"] : [])];
-  const policy = membership?.policy;
-  const settings = policy && [
-    count(policy.rules, "rule"),
-    policy.cooldown ? `a cooldown of ${count(policy.cooldown, "day")}` : "no cooldown",
-    policy.private ? `the private paths ${policy.private.replaceAll(",", ", ")}` : "no private paths",
-  ];
-  const open = invites.map(({ label, expires }) =>
-    label ? `the CI value ${label}` : `an invite that expires in ${duration(expires - Date.now() / 1000)}`,
-  );
-  return el(
-    "section",
-    el("h2", `Team ${name}`),
-    table(head, rows, "This machine has not joined the team yet."),
-    policy ? el("p.soft", `The policy, set by ${policy.author}, has ${settings.join(", ")}.`) : null,
-    open.length ? el("p.soft", `Open invites: ${open.join("; ")}.`) : null,
-  );
+/** Return the peers that the table of members does not list, such as CI jobs and the public swarm. */
+function otherPeers() {
+  const members = new Set(teamReports.flatMap((team) => team.members.map((member) => member.node_id)));
+  return live.peers.filter((peer) => !members.has(peer.node_id));
 }
 
 const PEER_STATES = { alive: "online", leaf: "online", linked: "online", suspect: "unresponsive", dead: "offline" };
 
 const PANELS = {
   peers() {
-    const traffic = (peer, direction) =>
-      amount(peer[direction].bytes, packageTraffic(peer)[direction].packages) || size(0);
     const byName = (a, b) => peerName(a.node_id).localeCompare(peerName(b.node_id));
-    const peers = [...live.peers].sort((a, b) => b.teammate - a.teammate || byName(a, b));
+    const peers = otherPeers().sort((a, b) => b.teammate - a.teammate || byName(a, b));
     const rows = peers.map((peer) => [
       peerName(peer.node_id),
       peer.swarms.map((name) => (name === "public" ? name : `team ${name}`)).join(", "),
       stateText(PEER_STATES[peer.state] ?? peer.state, peer),
-      peer.address,
-      peer.rtt_ms == null ? "" : `${peer.rtt_ms.toFixed(1)} ms`,
-      traffic(peer, "received"),
-      traffic(peer, "given"),
+      ...linkCells(peer),
     ]);
-    const head = ["Peer", "Swarm", "State", "Address", "Latency", "Downloaded", "Uploaded"];
-    return table(head, rows, "No peers have connected yet.");
+    return table(["Peer", "Swarm", "State", "Address", "Downloaded", "Uploaded"], rows, "No other peers are online.");
   },
   async refused() {
     const { withdrawn, refused } = await get("refused");
@@ -716,24 +718,24 @@ async function refresh() {
   const elapsed = measuredAt - startedAt;
   const commands = live.commands.filter((item) => item.compiled || item.missing.length).map((item) => item.running);
   const swarms = live.swarms.map(({ name, members, membership }) => [name, members, membership]);
-  const inputs = JSON.stringify([swarms, live.mesh.state, live.upstream.state, commands]);
+  const reasons = live.peers.map((peer) => peer.not_uploading).filter(Boolean);
+  const inputs = JSON.stringify([swarms, reasons, live.mesh.state, live.upstream.state, commands]);
   if (measuredAt >= (inputs === statusInputs ? nextStatusAt : earliestStatusAt)) {
     statusInputs = inputs;
     status = await get("status");
     drawProjects(await get("projects"));
-    $("teams").replaceChildren(...(await get("teams")).teams.map(teamSection));
+    teamReports = (await get("teams")).teams;
     const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
     earliestStatusAt = performance.now() + (performance.now() - measuredAt) * LOAD_DIVISOR;
     nextStatusAt = Math.max(earliestStatusAt, performance.now() + interval);
+    drawMembers();
     drawSummary();
     drawGuests();
     await drawAlarms();
     await drawPanel("peers");
     const isUserReading = $("modules").querySelector("[open]") || $("modules").contains(document.activeElement);
     if (!isUserReading) await search(); // more modules may have been cached
-    const [all, online] = [live.peers.length, live.peers.filter(isOnline).length];
-    $("peers").querySelector("span").textContent =
-      online < all ? `(${online} online, ${all - online} offline)` : `(${all})`;
+    $("peers").querySelector("span").textContent = `(${otherPeers().length})`;
     $("refused").querySelector("span").textContent = status.failures.length
       ? `(${status.failures.length} recent)`
       : "";
@@ -742,6 +744,7 @@ async function refresh() {
   drawVerdict(verdict());
   drawHeadline();
   drawSwarms();
+  recordTransfers();
   drawNetwork();
   drawTransfers();
   $("commands").parentElement.hidden = !live.commands.length;
