@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[1]
 REFERENCE = {page.stem: page.read_text("utf-8") for page in (ROOT / "docs" / "reference").glob("*.md")}
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
-PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "simulations").rglob("README.md")), *MANUAL]
+PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "simulations").rglob("README.md")), *MANUAL]
 INTERFACE = (ROOT / "tests" / "interface.txt").read_text("utf-8")
 DIRECTORIES = (".ci", "docs", "p2pmods", "simulations", "tests")
 LINK = re.compile(r"\]\(([^)\s]+)\)")

@@ -16,6 +16,10 @@ jobs:
   gate:
     runs-on: ubuntu-latest
     timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        stages: [lint docs oldest, tests, slow, binary live s3 windows]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
@@ -23,11 +27,29 @@ jobs:
           python-version: "3.11"
           cache: pip
           cache-dependency-path: requirements.lock
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stages }}
+
+  # The README's test command, with the newest Python and the newest dependencies.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: 3.x
+          check-latest: true
+      - run: python -m pip install -e ".[test]"
+      - run: python -m p2pmods demo
+      - run: python -m pytest
 
   coverage:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
