@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -20,9 +21,8 @@ from p2pmods.cli.options import (
     yes_option,
 )
 
-_team_option = click.option(
-    "--team", "name", metavar="NAME", help=with_default("Use this team.", "the only one that this machine is in")
-)
+_TEAM_HELP: Final = with_default("Use this team.", "the only one that this machine is in")
+_team_option = click.option("--team", "name", metavar="NAME", help=_TEAM_HELP)
 
 
 @click.group(cls=CommandGroup, invoke_without_command=True)
@@ -70,6 +70,30 @@ def team_create(
     init(request, skip_confirmation=is_sure)
 
 
+@team.command(name="setup")
+@click.option(
+    "--public/--no-public",
+    default=None,
+    help=with_default("Also share public modules with nodes outside the team.", "unchanged"),
+)
+@click.option("--team", "team_name", metavar="NAME", help=_TEAM_HELP)  # `name` is a node flag.
+@yes_option
+@with_settings
+def team_setup(flags: Flags, public: bool | None, team_name: str | None, is_sure: bool) -> None:
+    """Set up this machine again for its team.
+
+    Saves this shell's variables for the service, repairs Go's settings, and asks again whether to share private
+    modules. This machine stays in the team.
+
+    Examples:
+      p2pmods team setup
+      p2pmods team setup --no-public --yes
+    """
+    from p2pmods.cli.commands.init import repeat_for_team
+
+    repeat_for_team(flags, team_name, public=public, skip_confirmation=is_sure)
+
+
 @team.command(name="invite")
 @click.option("--expires", metavar="TIME", help=with_default("Expire after this time, such as 30s or 12h.", "7d"))
 @click.option(
@@ -82,10 +106,11 @@ def team_create(
     multiple=True,
     help=with_default("Add this address of a member, such as a server's host name. Can be repeated.", "none"),
 )
+@click.option("--revoke", is_flag=True, help="First void all open invites except CI values, if one has leaked.")
 @_team_option
 @data_option
 def team_invite(
-    expires: str | None, ci: str | None, hosts: tuple[str, ...], name: str | None, data: Path | None
+    expires: str | None, ci: str | None, hosts: tuple[str, ...], revoke: bool, name: str | None, data: Path | None
 ) -> None:
     """Print an invite for new members, or a value for CI jobs.
 
@@ -98,7 +123,7 @@ def team_invite(
     """
     from p2pmods.cli.commands.team import invite
 
-    invite(name, data, expires, ci, hosts)
+    invite(name, data, expires, ci, hosts, revoke=revoke)
 
 
 @team.command(name="list")

@@ -215,7 +215,7 @@ def exposure_lines(config: Config, team: PrivateSwarm) -> list[str]:
     from p2pmods.store.datadir.inventory import cached_versions  # Imported late, because it is slow to load.
 
     if team.withheld:
-        again = suggest(f"init {team.name}")
+        again = suggest(f"team setup --team {team.name}")
         return [f"This machine does not share {team.withheld}.", f"hint: to change that, run `{again}` on a terminal"]
     if not team.patterns:
         return []

@@ -30,16 +30,16 @@ from p2pmods.cli.commands.team import print_invite
 from p2pmods.cli.go import editor
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.goproxy import Mode, node_url
-from p2pmods.cli.init_plan import make_plan, plan_go_settings, with_answer
+from p2pmods.cli.init_plan import Request, make_plan, plan_go_settings, with_answer
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.lifecycle import start_service
-from p2pmods.cli.team_plan import exposure_lines, require_valid_ticket
+from p2pmods.cli.team_plan import choose_team, exposure_lines, require_valid_ticket
 from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
 from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
@@ -56,7 +56,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.cli.init_plan import Plan, Request, TeamChange
+    from p2pmods.cli.init_plan import Plan, TeamChange
+    from p2pmods.cli.options import Flags
     from p2pmods.config import Config
     from p2pmods.reports.mesh import InviteReport, SwarmReport
     from p2pmods.reports.team import IssuedInvite
@@ -122,6 +123,15 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         echo(f"hint: for invites that expire, removal by name and one policy, use `{suggest('team create NAME')}`")
         echo("\nRun this on each teammate's machine. Anyone who has the invite can join, so keep it secret:")
         print(f"p2pmods join {format_invite(invite)}", flush=True)  # Never wrap the invite.
+
+
+def repeat_for_team(flags: Flags, name: str | None, *, public: bool | None, skip_confirmation: bool) -> None:
+    """Run `init` for a team that this machine is in. If `public` is None, the public swarm stays as it is."""
+    config = load_settings(flags, show_notices=False)
+    team = choose_team(config.data, name)
+    if public is None:
+        public = read_memberships(config).public
+    init(Request(flags, team.name, public=public), skip_confirmation=skip_confirmation)
 
 
 def _print_steps(steps: list[str]) -> None:

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.reports.rotation import RotationReport
     from p2pmods.reports.team import IssuedInvite, NonMember, TeamMember, TeamReport
 
 _DURATION: Final = re.compile(r"([0-9]{1,9})([smhd])")
@@ -79,8 +80,21 @@ def labels(report: TeamReport) -> dict[str, str]:
     return {member["node_id"]: label(member) for member in report["members"]}
 
 
-def invite(name: str | None, data: Path | None, expires: str | None, ci: str | None, hosts: Sequence[str]) -> None:
-    """Print a new invite, or a CI value with the label `ci`, as the last line on stdout."""
+def invite(
+    name: str | None,
+    data: Path | None,
+    expires: str | None,
+    ci: str | None,
+    hosts: Sequence[str],
+    *,
+    revoke: bool = False,
+) -> None:
+    """Print a new invite, or a CI value with the label `ci`, as the last line on stdout.
+
+    With `revoke`, first void the open invites.
+    """
+    if ci is not None and revoke:
+        raise UsageError("--revoke does not apply to CI values", hint=f"run `{suggest('team remove LABEL')}`")
     if ci is not None and expires is not None:
         raise UsageError("a CI value does not expire", hint="use either --ci or --expires")
     if ci is not None and not LABEL.fullmatch(ci):
@@ -88,6 +102,8 @@ def invite(name: str | None, data: Path | None, expires: str | None, ci: str | N
     lifetime = DEFAULT_LIFETIME if expires is None else _parse_lifetime(expires)
     with administered_team(name, data) as (node, report):
         addresses = _parse_addresses(hosts, node, report["name"])
+        if revoke:
+            _revoke_invites(node, report)
         body = {"action": "invite", "lifetime": lifetime, "label": ci or "", "addresses": addresses}
         issued: IssuedInvite = node.post(f"teams/{report['name']}", body)
     if ci is None:
@@ -98,6 +114,16 @@ def invite(name: str | None, data: Path | None, expires: str | None, ci: str | N
         f"it secret. It is valid until you run `{suggest(f'team remove {ci}')}`."
     )
     print(issued["invite"], flush=True)
+
+
+def _revoke_invites(node: RunningNode, report: TeamReport) -> None:
+    """Void the open invites, which takes a new secret."""
+    require_admin(report, "revoke invites")
+    print_last_contact(report)
+    response: RotationReport = node.post(f"rotate/{report['name']}", {"without": None})
+    echo("Voided the open invites, and changed the team's secret.")
+    print_delivery("The new secret", response["told"], report)
+    echo(f"hint: check in `{suggest('team list')}` that no unknown machine has joined")
 
 
 def print_invite(issued: IssuedInvite) -> None:

@@ -92,6 +92,35 @@ async def test_administrator_runs_a_team_from_creation_to_removal(machine, monke
     assert "Removed bob (" in await succeeds(ann, "team", "remove", "bob", "--yes")
 
 
+async def test_a_leaked_invite_is_replaced(machine):
+    ann, bob, eve = machine("ann"), machine("bob"), machine("eve")
+    leaked, _ = await create(ann)
+    await bob.set_up("join", leaked)
+    assert "ask ann" in await fails(bob, "team", "invite", "--revoke")
+    assert "team remove" in await fails(ann, "team", "invite", "--revoke", "--ci", "github")
+    new = (await succeeds(ann, "team", "invite", "--revoke")).split()[-1]
+    await eve.run("join", leaked, "--yes")
+    assert set(await roles(ann)) == {"ann", "bob"}
+    await eve.set_up("join", new)
+    await wait_until(lambda: _lists(bob, 3), interval=0.2)
+
+
+async def test_setup_repairs_gos_settings_and_never_creates_a_team(machine):
+    ann = machine("ann")
+    assert "not in a team" in await fails(ann, "team", "setup", "--yes")
+    await create(ann, "--private", "git.corp.example", "--public")
+    teams = read_joined_swarms(ann.data)
+    assert "not in a team named ofice" in await fails(ann, "team", "setup", "--team", "ofice", "--yes")
+    await succeeds(ann, "setup", "--undo")
+    assert "git.corp.example" not in ann.goenv.read_text()
+    assert "uses the node, also for git.corp.example" in await ann.set_up("team", "setup")
+    assert "GOPRIVATE=git.corp.example" in ann.goenv.read_text()
+    assert read_joined_swarms(ann.data) == teams
+    assert json.loads((ann.data / "swarms.json").read_text()).get("public", True)
+    await ann.set_up("team", "setup", "--no-public")
+    assert json.loads((ann.data / "swarms.json").read_text())["public"] is False
+
+
 async def _lists(user, count):
     return len(set(await roles(user)) - {None}) == count
 
