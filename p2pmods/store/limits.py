@@ -34,7 +34,7 @@ class StoreLimits:
     scrub_interval: float = 14 * 24 * 3600.0  # time between two scrubs of the same file
     scrub_rate: float = 8 << 20  # bytes per second that the scrubber reads
 
-    page_size: int = 500  # rows per batch in a worker thread; lookups wait for the batch to finish
+    page_size: int = 200  # rows per batch in a worker thread; lookups wait for the batch to finish
     flush_interval: float = 5.0  # time between writes of counters and request times; a crash loses the unwritten ones
     flush_batch_size: int = 256  # request times per flush, which blocks the trio thread for a few milliseconds
     verify_batch_bytes: int = 64 << 20  # bytes that `p2pmods verify` reads between checks for cancellation

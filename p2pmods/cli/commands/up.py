@@ -137,7 +137,8 @@ def _user_error(config: Config, group: BaseExceptionGroup, *, with_parent: bool)
 # Seconds. With Python's default of 5 ms, threads that hash zips would delay responses.
 SWITCH_INTERVAL: Final = 0.0005
 # New objects between two collections. With Python's default of 700, they take 5% of a cold download's event loop.
-GC_THRESHOLD: Final = 10_000
+# A higher threshold lets a burst of requests fill more pages with garbage, and Python keeps those pages.
+GC_THRESHOLD: Final = 4000
 GC_POLL_INTERVAL: Final = 5.0  # Seconds between checks of whether a full collection is due.
 
 

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 MAX_PROOF_DELAY: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
 MAX_CACHED_ROWS: Final = 5_000  # rows cached in memory; any write clears the cache
+ROWS_PER_READ: Final = 100  # A module may have thousands of files, and a whole row takes about 1 KB of memory.
 _COLUMN_NAMES: Final = (*FILE_COLUMNS, "seal")
 _SELECT: Final = f"SELECT {', '.join(_COLUMN_NAMES)} FROM files"  # noqa: S608 (constants only)
 _UPDATE_COLUMNS: Final = ", ".join(f"{name} = excluded.{name}" for name in _COLUMN_NAMES[4:])
@@ -247,7 +248,14 @@ class FileRows:
             named = _checked_columns(row)
             return named["version"], FileKind(named["kind"]), bool(named["synthesised"])
 
-        return self._database.read_as(summary, f"{_SELECT} WHERE path = ? AND place = 0", (path,))
+        sql = f"{_SELECT} WHERE path = ? AND place = 0 AND (version, kind) > (?, ?) ORDER BY version, kind LIMIT ?"
+        page = self._database.read_as(summary, sql, (path, "", "", ROWS_PER_READ))
+        files = list(page)
+        while len(page) == ROWS_PER_READ:
+            version, kind, _ = page[-1]
+            page = self._database.read_as(summary, sql, (path, version, kind.value, ROWS_PER_READ))
+            files += page
+        return files
 
     def totals(self) -> tuple[int, int, int]:
         """Return the numbers of module versions, files and bytes in the store, excluding synthesized files."""
