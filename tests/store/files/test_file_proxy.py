@@ -42,6 +42,17 @@ def test_version_is_listed_once_it_is_complete(store: Store) -> None:
     assert listed(store) == "v1.3.0\n"
 
 
+@pytest.mark.parametrize("rows_per_read", range(1, 8))
+def test_list_is_complete_however_its_rows_are_read(
+    store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_read: int
+) -> None:
+    monkeypatch.setattr("p2pmods.store.index.files_table.ROWS_PER_READ", rows_per_read)
+    put_all(store)
+    put_all(store, NEWER)
+    assert listed(store) == "v1.2.3\nv1.3.0\n"
+    assert len(store.file_rows.files_for_path(WIDGET.path)) == 6
+
+
 def test_pseudo_versions_are_listed_only_when_there_is_no_tag(store: Store) -> None:
     put_all(store, PSEUDO)
     assert listed(store) == f"{PSEUDO.version}\n"
