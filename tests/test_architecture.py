@@ -7,6 +7,7 @@ from __future__ import annotations
 import ast
 import sys
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -60,7 +61,8 @@ LAYERS = (
     ("protocol.wire",),
     ("protocol",),
     ("sumdb",),
-    ("config", "logs", "policy"),
+    ("config", "logs"),
+    ("policy",),
     ("gocmd", "concurrency"),
     ("gomod", "version"),
     ("errors", "problems", "suggested_commands", "reports", "system", "util"),
@@ -134,6 +136,15 @@ def test_imports_point_downward_only() -> None:
     assert find_imports(points_upward) == []
 
 
+def test_the_parts_of_one_layer_do_not_import_each_other_in_a_cycle() -> None:
+    graph: dict[str, set[str]] = {}
+    for path in MODULES:
+        part = layer_of(module_name(path))
+        imported = {layer_of(name) for name in imports_of(path) if name.startswith("p2pmods.")}
+        graph.setdefault(part, set()).update(imported - {part, ""})
+    TopologicalSorter(graph).prepare()  # Its error lists the cycle.
+
+
 def test_the_node_does_not_import_the_test_fakes() -> None:
     def imports_fakes(importer: str, imported: str) -> bool:
         return is_in(imported, "testing") and not is_in(importer, "cli", "testing")
@@ -164,18 +175,7 @@ def test_every_module_and_top_level_class_has_a_docstring() -> None:
 
 def test_there_are_no_import_cycles() -> None:
     graph = {module_name(path): imports_of(path) for path in (*MODULES, *SIMULATIONS)}
-    done: set[str] = set()
-
-    def visit(name: str, trail: tuple[str, ...]) -> None:
-        assert name not in trail, " → ".join((*trail, name))
-        if name in done or name not in graph:
-            return
-        for other in graph[name]:
-            visit(other, (*trail, name))
-        done.add(name)
-
-    for name in graph:
-        visit(name, ())
+    TopologicalSorter(graph).prepare()  # Its error lists the cycle.
 
 
 def test_every_package_is_assigned_to_a_layer() -> None:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.joined_swarms import TEAM_DIRECTORY
 from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.team_policy import TeamPolicy, parse_policy
 from p2pmods.errors import problem_of
-from p2pmods.policy.team_policy import TeamPolicy, parse_policy
 from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:

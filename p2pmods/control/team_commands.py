@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
+from p2pmods.config.team_policy import parse_policy
 from p2pmods.config.tickets import LABEL, MAX_LIFETIME
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import BadRequest
 from p2pmods.policy.rules import Rules
-from p2pmods.policy.team_policy import parse_policy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from p2pmods.policy.team_policy import TeamPolicy
+    from p2pmods.config.team_policy import TeamPolicy
     from p2pmods.projects.reports import ProjectReports
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.reports.team import DeniedNeeds

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.privacy import Privacy
+from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.config.setup_record import strict_token
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.node.swarm_runner import NodeKey
 from p2pmods.node.swarms import Swarms
-from p2pmods.policy.rule_reloading import LiveRules
 from p2pmods.projects.sessions import SessionRegistry
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.datadir.identity_file import load_or_create

@@ -30,6 +30,7 @@ from p2pmods.config.joined_swarms import (
 )
 from p2pmods.config.machine_labels import read_names
 from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_document import with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
@@ -52,7 +53,6 @@ from p2pmods.node.swarm_runner import (
     mesh_problem,
     swarm_identity,
 )
-from p2pmods.policy.rule_reloading import TeamRestrictions
 from p2pmods.policy.rules import Rules
 from p2pmods.problems import HINT
 from p2pmods.store.datadir.fs import make_directories, remove_tree
@@ -71,11 +71,11 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
+    from p2pmods.config.rule_reloading import LiveRules
     from p2pmods.config.team_document import SavedDocument
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
-    from p2pmods.policy.rule_reloading import LiveRules
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.replication.seed_queue import SeedQueue
     from p2pmods.reports.mesh import SwarmReport

@@ -11,8 +11,8 @@ import trio
 
 from p2pmods.config.machine_labels import node_label
 from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path, read_policy_copy
+from p2pmods.config.team_policy import strictest_text
 from p2pmods.errors import MalformedData, UserError, problem_of
-from p2pmods.policy.team_policy import strictest_text
 from p2pmods.problems import Problem
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.team.document import Document

@@ -12,8 +12,8 @@ import trio
 
 from p2pmods.config import load_config
 from p2pmods.config.changed_settings import ChangedSettings
+from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.policy.rule_reloading import LiveRules
 from p2pmods.system import file_watch
 from tests.cli.runner import p2pmods_in_process
 from tests.fetch.test_rules import configure, deny

@@ -13,9 +13,9 @@ import trio
 from p2pmods.alarms.raising import UnprovenDeliveries
 from p2pmods.api.prefix_searches import PrefixSearches
 from p2pmods.api.routes import ListRoute
+from p2pmods.config.team_policy import parse_policy
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
-from p2pmods.policy.team_policy import parse_policy
 from p2pmods.projects.limits import SessionLimits
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.upstream.prefix_search import BURST_WINDOW, LIST, current_probe

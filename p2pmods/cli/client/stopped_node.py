@@ -21,6 +21,7 @@ from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
 from p2pmods.config.privacy import Privacy
+from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.team_document import read_documents, with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
@@ -29,7 +30,6 @@ from p2pmods.errors import UserError, leaf_exceptions
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
-from p2pmods.policy.rule_reloading import TeamRestrictions
 from p2pmods.policy.rules import Rules
 from p2pmods.projects.follower import Follower
 from p2pmods.projects.limits import ProjectLimits

@@ -32,6 +32,7 @@ from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
+from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.control.team_health import missing_policy_problem, saved_policy_problems
 from p2pmods.errors import StoreInUse, UserError, printable
 from p2pmods.gocmd.arguments import plain_build
@@ -40,7 +41,6 @@ from p2pmods.gocmd.run_go import find_go
 from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.policy.marks import Mark, MarkState
-from p2pmods.policy.rule_warnings import rule_warnings
 from p2pmods.problems import Code
 from p2pmods.projects.limits import ProjectLimits
 from p2pmods.projects.registry import Projects

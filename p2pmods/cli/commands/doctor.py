@@ -31,6 +31,7 @@ from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.private_lists import GO_NAMES
+from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import overbroad_pattern_error
@@ -39,7 +40,6 @@ from p2pmods.control.verdict import is_server, is_untouched, teams
 from p2pmods.errors import P2pmodsError, UserError, printable, problem_of
 from p2pmods.gocmd.run_go import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.policy.rule_warnings import rule_warnings
 from p2pmods.problems import Code, Problem
 from p2pmods.suggested_commands import suggest
 

@@ -14,19 +14,19 @@ from p2pmods.cli.policy_file import print_difference, print_policy, read_policy_
 from p2pmods.cli.team_plan import choose_team, team_to_accept
 from p2pmods.cli.terminal.output import echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config.joined_swarms import no_administrator_error, read_memberships
+from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.team_policy import parse_policy
 from p2pmods.control.team_health import membership_problems
 from p2pmods.errors import UserError, printable, printable_problem
-from p2pmods.policy.rule_warnings import rule_warnings
-from p2pmods.policy.team_policy import parse_policy
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.config.team_policy import TeamPolicy
     from p2pmods.gomod.patterns import Patterns
-    from p2pmods.policy.team_policy import TeamPolicy
     from p2pmods.reports.team import DeniedNeeds, TeamReport
 
 
