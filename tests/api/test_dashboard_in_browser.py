@@ -223,8 +223,9 @@ async def test_the_first_screen_shows_the_projects_and_who_cannot_supply_modules
     monkeypatch.setattr(TeamView, "report", lambda _: team)
     async with world.node(**world.meshed()) as node:
         for name in ("api", "billing", "tools", "web"):
-            write_files(tmp_path / name, {"go.mod": "require (" if name == "tools" else "module m\ngo 1.21\n"})
-            await node.control("POST", "sessions", {"go_sum": "", "project": str(tmp_path / name)})
+            project = tmp_path / "a-directory-with-a-rather-long-name" / name
+            write_files(project, {"go.mod": "require (" if name == "tools" else "module m\ngo 1.21\n"})
+            await node.control("POST", "sessions", {"go_sum": "", "project": str(project)})
         screen = {"width": 1280, "height": 900, "deviceScaleFactor": 1, "mobile": False}
         page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
         await open_page(page, node)

@@ -430,7 +430,7 @@ function drawProjects(report) {
     project.directory.split(/[\\/]/).pop(),
     readiness(project),
     copiesText(project) || "–",
-    el("span.soft", project.directory),
+    el("span.soft", { title: project.directory }, project.directory),
   ];
   const none = ["No projects yet. Build one, or run this in its directory:", command(hint("projects add"))];
   const head = ["Project", "Offline build", "Copies", "Directory"];
