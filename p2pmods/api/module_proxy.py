@@ -297,16 +297,21 @@ class ModuleProxyApi:
             self._store.audit.token_used("served", key, access.token_name)
 
     async def _add_go_mod(self, result: FetchResult, access: Access) -> None:
-        """After downloading the `.info` file of a team's private module, record its go.mod as used too.
+        """After downloading an `.info` file, get its go.mod for the team, which `go list -m all` does not request.
 
-        Teammates can copy only the go.mod, which `go list -m all` does not request, and which the node may not get
-        from a Git host in the background. Version control has just produced it anyway.
+        Teammates can copy only the go.mod, and accept the `.info` file only with it. The response waits for a team's
+        private module, which the node may not get from a Git host in the background. Version control has just
+        produced it anyway.
         """
-        module = result.key.module
-        is_new_info = result.key.kind is FileKind.INFO and result.source in (SourceKind.VCS, SourceKind.UPSTREAM)
-        if is_new_info and self._privacy.owner(module.path) is not None and self._used_files.is_recording:
+        is_cached = result.source in (SourceKind.STORE, SourceKind.MODULE_CACHE)
+        if result.key.kind is not FileKind.INFO or is_cached or not self._used_files.is_recording:
+            return
+        key = FileKey(result.key.module, FileKind.MOD)
+        if self._privacy.owner(key.module.path) is None:
+            self._prefetcher.fetch_in_background(key)
+        elif result.source in (SourceKind.VCS, SourceKind.UPSTREAM):
             with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):
-                self._used_files.record_file(access.session, await self._fetcher.get(FileKey(module, FileKind.MOD)))
+                self._used_files.record_file(access.session, await self._fetcher.get(key))
 
     def _record_use(self, result: FetchResult, access: Access) -> None:
         session = access.session

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.concurrency.request_context import unattended
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.concurrency.waiting_clients import Waiters
 from p2pmods.errors import MalformedData, StoreError
@@ -262,6 +263,16 @@ class Prefetcher:
         plan.expect(keys, is_certain=True)
         async with open_tasks() as tasks:
             self._start_workers(plan, fetch, tasks)
+
+    def fetch_in_background(self, key: FileKey) -> None:
+        """Prefetch one file, even if the command has ended by then. This never contacts a Git host."""
+
+        async def fetch() -> None:
+            if await self._may_fetch():
+                with unattended():
+                    await self.fetch_all([key], partial(self._prefetch, PrefetchPlan()))
+
+        self._nursery.start_soon(fetch)
 
     async def _activate(self, plan: PrefetchPlan) -> None:
         with trio.move_on_after(HEAD_START):

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config.values import DiskLimit
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from simulations.virtual.git_repos import GitHost
 from tests.api.test_go_sessions import go
@@ -17,8 +17,9 @@ from tests.mesh.transfer.test_by_hash import command, go_sum
 from tests.polling import wait_until
 from tests.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.replication.test_keeper import GADGET, has
-from tests.replication.test_team import announced, catalogs_of, start, wait_copies, wait_private_copy
+from tests.replication.test_team import AGREED, announced, catalogs_of, start, wait_copies, wait_private_copy
 from tests.scripts import require_git
+from tests.team.test_secret_rotation import team_mesh
 from tests.world import WIDGET, noise
 
 NEW_LIB = ModuleVersion(LIB.path, "v1.9.0")
@@ -79,6 +80,18 @@ async def test_metadata_outside_go_sum_is_copied_but_nothing_from_a_local_projec
     await go(bob, shop, "list -m all", GOMODCACHE=str(world.directory / "empty"))
     await ann.control("POST", "projects", {"action": "remove", "project": str(shop)})
     await wait_until(lambda: not catalogs_of(bob).members[ann.node_id].announcement.sets)
+
+
+async def test_a_teammate_gets_an_info_file_before_any_periodic_work_has_run(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=3600))
+    world.publish()
+    ann = await start(cluster, "ann")
+    info = await ann.file(WIDGET, "info")  # as in `go list -m all`, which does not request the go.mod
+    await wait_until(lambda: has(ann, WIDGET, "mod"))
+    await ann.wait_proven()
+    bob = await start(cluster, "bob", ann, offline=True)
+    await wait_until(lambda: team_mesh(bob, AGREED.name).lookups.locate(FileKey(WIDGET, FileKind.MOD)), interval=0.05)
+    assert (await bob.file(WIDGET, "info")).json()["Time"] == info.json()["Time"]
 
 
 async def test_clean_keeps_a_used_file_even_before_it_is_announced(world, cluster):
