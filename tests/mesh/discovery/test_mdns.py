@@ -20,7 +20,6 @@ from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, LocalAddresses, read_interfaces, select_addresses
 from p2pmods.mesh.discovery.mdns import (
     MAX_QUEUED_HINTS,
-    SERVICE,
     Hint,
     Mdns,
     ThreadBridge,
@@ -50,7 +49,9 @@ def random_node_id() -> str:
 
 
 @pytest.fixture
-def tag() -> str:
+def tag(monkeypatch: pytest.MonkeyPatch) -> str:
+    """A new swarm's tag. It gets its own service type too, so that other tests cannot use up its rate limits."""
+    monkeypatch.setattr(mdns_module, "SERVICE", f"_t{secrets.token_hex(6)}._tcp.local.")
     return secrets.token_hex(8)
 
 
@@ -86,7 +87,7 @@ class Forger:
         """Announce a node. `name` replaces the node ID in the packet, and must have the same length."""
         full = instance_name(node_id)
         info = zeroconf.ServiceInfo(
-            SERVICE, full, port=port, server=full, properties=text, parsed_addresses=[host]
+            mdns_module.SERVICE, full, port=port, server=full, properties=text, parsed_addresses=[host]
         )  # fmt: skip
         out = zeroconf.DNSOutgoing(0x8400)  # type: ignore[attr-defined]  # an authoritative response
         for record in (info.dns_pointer(), info.dns_service(), info.dns_text(), *info.dns_addresses()):
@@ -156,7 +157,7 @@ async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
 
             known = trio.Event()
             watcher = zeroconf.Zeroconf(interfaces=["127.0.0.1"], use_asyncio=False)
-            browser = zeroconf.ServiceBrowser(watcher, SERVICE, Listener())
+            browser = zeroconf.ServiceBrowser(watcher, mdns_module.SERVICE, Listener())
             with trio.fail_after(TIMEOUT):
                 await known.wait()
         with trio.fail_after(TIMEOUT):
