@@ -268,9 +268,11 @@ class Prefetcher:
         """Prefetch one file, even if the command has ended by then. This never contacts a Git host."""
 
         async def fetch() -> None:
-            if await self._may_fetch():
-                with unattended():
-                    await self.fetch_all([key], partial(self._prefetch, PrefetchPlan()))
+            Waiters().attach_current_task()
+            if self._privacy.may_tell_peers(key.module.path) and await self._may_fetch():
+                async with self._limiter:
+                    with unattended(), suppress(FetchFailed, StoreError):
+                        await self._fetcher.get(key)
 
         self._nursery.start_soon(fetch)
 

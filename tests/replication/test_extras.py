@@ -94,6 +94,19 @@ async def test_a_teammate_gets_an_info_file_before_any_periodic_work_has_run(wor
     assert (await bob.file(WIDGET, "info")).json()["Time"] == info.json()["Time"]
 
 
+async def test_info_file_is_served_whether_its_go_mod_is_cached_or_missing(world, cluster):
+    world.publish()
+    world.publish(GADGET)
+    del world.upstream.files[f"/{GADGET.path}/@v/{GADGET.version}.mod"]
+    ann = await start(cluster, "ann")
+    await ann.file(WIDGET, "mod")
+    for module in (WIDGET, GADGET):
+        assert (await ann.file(module, "info")).status_code == 200
+    await wait_until(
+        lambda: any(path.endswith(f"gadget/@v/{GADGET.version}.mod") for path in world.upstream.requests)
+    )
+
+
 async def test_clean_keeps_a_used_file_even_before_it_is_announced(world, cluster):
     world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=3600))
     world.publish()
