@@ -269,7 +269,8 @@ class Planner:
             wanted = frozenset(filter(partial(self._may_keep, team), announced))
             found = {need for need, file in self.inventory.find(wanted).items() if file.is_verified or need.h1}
             here |= found
-            missing = {need for need in announced - found if need.size}  # The owner refuses a file without a size.
+            # A size of 0 means that the announcer refuses the file, so a set is complete without it.
+            missing = {need for need in announced - found if need.size}
             plan.complete[team.name] += [item for item in team.sets.values() if missing.isdisjoint(item.needs)]
             wanted_in = {digest: wanted.intersection(item.needs) for digest, item in team.sets.items()}
             for node, catalog in team.members.items():

@@ -17,7 +17,7 @@ _M_ARENA_MAX: Final = -8  # from malloc.h
 class GarbageCollector:
     """Runs a full collection whenever the objects created since this one have grown by GROWTH_FRACTION.
 
-    Python's own collector counts allocations, and a node's thresholds leave about a million between full collections,
+    Python's own collector counts allocations, and a node's thresholds leave about 400,000 between full collections,
     which can take weeks. Until then, a reference cycle stays if it was in use during two younger collections.
     A collection pauses the process in proportion to the live objects, so a large node collects less often.
 

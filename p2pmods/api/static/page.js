@@ -460,8 +460,11 @@ function drawMembers() {
   const members = teamReports.flatMap((team) =>
     team.members.map((member) => ({ ...member, team: team.name, reason: whyNotSupplying(member) })),
   );
-  const rank = ({ is_online, reason, has_policy }) =>
-    [is_online && reason, is_online && has_policy === false, reason, true].findIndex(Boolean);
+  const rank = ({ is_online, reason, has_policy }) => {
+    if (is_online && reason) return 0;
+    if (is_online && has_policy === false) return 1;
+    return reason ? 2 : 3;
+  };
   members.sort((a, b) => rank(a) - rank(b) || (a.name ?? "~").localeCompare(b.name ?? "~"));
 
   const teammates = members.filter((member) => !member.is_self && !member.has_left);

@@ -117,7 +117,7 @@ def invite(
 
 
 def _revoke_invites(node: RunningNode, report: TeamReport) -> None:
-    """Void the open invites, which takes a new secret."""
+    """Void the open invites by changing the team's secret."""
     require_admin(report, "revoke invites")
     print_last_contact(report)
     response: RotationReport = node.post(f"rotate/{report['name']}", {"without": None})
