@@ -1,9 +1,7 @@
 """A peer-to-peer proxy for Go modules.
 
 Open `cli/main.py` first for the command line, or `node/` for how a node is assembled. docs/internals/architecture.md
-describes every package. The modules at this level are used throughout: `errors.py` has the exception types,
-`suggested_commands.py` formats suggested commands, `logs.py` configures logging and `version.py` computes the
-version.
+describes every package. `version.py` computes the version.
 """
 
 from typing import TYPE_CHECKING

@@ -20,14 +20,14 @@ def _run_small_parents(arguments: list[str]) -> None:
     is_restarter = arguments[:2] == ["service", "run"] and len(arguments) > 3
     runs_node = is_restarter or arguments[:1] == ["up"]
     if runs_node and sys.platform == "linux" and 1 in (os.getpid(), os.getppid()):
-        from p2pmods.system.init_process import reap_orphans_if_init
+        from p2pmods.base.system.init_process import reap_orphans_if_init
 
         reap_orphans_if_init()
     if is_restarter:
         from p2pmods.cli.service.restarter import Restarter
 
         if getattr(sys, "frozen", False):
-            from p2pmods.system.onefile import lock_unpacked_directory, reset_child_environment
+            from p2pmods.base.system.onefile import lock_unpacked_directory, reset_child_environment
 
             reset_child_environment()
             lock_unpacked_directory()

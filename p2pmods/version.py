@@ -17,7 +17,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from p2pmods.system.programs import invocation  # The build can import the package only while it loads this module.
+from p2pmods.base.system.programs import (
+    invocation,  # The build can import the package only while it loads this module.
+)
 
 LAST_RELEASE: Final = "0.1"  # for sources in which its tag is not visible, such as a shallow clone
 MAX_LENGTH: Final = 32  # characters that peers accept
@@ -126,7 +128,7 @@ def _version_of_files(package: Path) -> str:
     import hashlib
 
     digest = hashlib.sha256()
-    files = [package.parent / "pyproject.toml", *package.rglob("*.py"), *package.glob("api/static/*")]
+    files = [package.parent / "pyproject.toml", *package.rglob("*.py"), *package.glob("node/api/static/*")]
     for name, file in sorted((file.relative_to(package.parent).as_posix(), file) for file in files):
         with suppress(OSError):
             digest.update(os.fsencode(name) + hashlib.sha256(file.read_bytes()).digest())

@@ -20,9 +20,9 @@ import trio
 import trio.testing
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import PeerError, PeerRefused
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.membership.fallback_peers import MAX_NEIGHBORS
@@ -49,8 +49,8 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.protocol.wire.events import Code
-from p2pmods.trust.manifest import Manifest, sign_manifest
-from p2pmods.upstream.sink import BytesSink
+from p2pmods.sources.upstream.sink import BytesSink
+from p2pmods.store.trust.manifest import Manifest, sign_manifest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable

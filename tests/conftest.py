@@ -16,14 +16,14 @@ import hypothesis
 import pytest
 import structlog
 
-from p2pmods import suggested_commands
-from p2pmods.concurrency import supervision
-from p2pmods.fetch.prefetch import Prefetcher
-from p2pmods.gocmd.run_go import find_go
+from p2pmods.base import suggested_commands
+from p2pmods.base.concurrency import supervision
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.transfer import streaming_gate
-from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.proxy.fetch.prefetch import Prefetcher
+from p2pmods.sources.upstream.proxy.client import ProxyClient
 from tests.clocks import IdleClock
 from tests.world import World, limits_of, open_world
 
@@ -39,14 +39,15 @@ SIMULATED: Final = (
     "test_scenarios.py",
     "test_takeovers.py",
 )  # These run on the virtual network, and are too slow for the `quick` marker.
-QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
+QUICK: Final = ("config", "go", "protocol", "test_architecture.py", "test_docs.py")
 # The directories whose tests run several nodes or processes each. They are `slow`, except for the MAIN_PATHS.
 SLOW: Final = (
-    *("buildcache", "cli/commands", "cli/modules", "lab", "mesh", "mesh/transfer", "parity", "replication", "team"),
-    "virtual",
+    *("builds/buildcache", "builds/replication", "cli/commands", "cli/modules", "mesh", "mesh/team", "mesh/transfer"),
+    *("simulations/lab", "simulations/parity", "simulations/virtual"),
 )
 MAIN_PATHS: Final = ("test_check.py", "test_document_sync.py", "test_init.py", "test_team.py", "test_two_nodes.py")
-SHORT_TIMEOUTS: Final = ("httpd", "sumdb_client", "upstream")  # These set limits without the `limits` marker.
+# These set limits without the `limits` marker.
+SHORT_TIMEOUTS: Final = ("base/httpd/", "sources/sumdb_client/", "sources/upstream/")
 
 
 @pytest.fixture
@@ -88,8 +89,9 @@ def _isolate_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _use_idle_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the tests that shorten timeouts on an `IdleClock`, except those of the mesh or with a mock clock."""
-    folder = request.path.relative_to(TESTS).parts[0]
-    if folder in SHORT_TIMEOUTS or (folder != "mesh" and request.node.get_closest_marker("limits")):
+    path = request.path.relative_to(TESTS).as_posix()
+    is_mesh = path.startswith("mesh/") and not path.startswith("mesh/team/")
+    if path.startswith(SHORT_TIMEOUTS) or (not is_mesh and request.node.get_closest_marker("limits")):
         monkeypatch.setattr("trio._core._run.SystemClock", IdleClock)  # pytest-trio has no default for the clock
 
 

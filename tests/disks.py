@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.system import files
 from p2pmods.store.datadir import fs
-from p2pmods.system import files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

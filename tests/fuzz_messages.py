@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import msgpack
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import Endpoint, open_record
 from p2pmods.protocol.roles.messages import DialBack

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.testing.upstream_faults import body, send, status
 from tests.world import SWARM, WIDGET
 

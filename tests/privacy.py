@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from p2pmods.config.privacy import Route
-from p2pmods.gomod.goproxy import parse_goproxy
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.goproxy import parse_goproxy
+from p2pmods.go.gomod.patterns import Patterns
 
 
 class FixedPrivacy:

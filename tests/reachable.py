@@ -7,9 +7,9 @@ import sys
 from urllib.error import URLError
 from urllib.request import Request, urlopen
 
-from p2pmods.errors import P2pmodsError
-from p2pmods.gocmd.run_go import find_go, read_go_env
-from p2pmods.gomod.goproxy import parse_goproxy
+from p2pmods.base.errors import P2pmodsError
+from p2pmods.go.gocmd.run_go import find_go, read_go_env
+from p2pmods.go.gomod.goproxy import parse_goproxy
 
 WELL_KNOWN = "golang.org/x/text/@v/v0.14.0.info"
 

@@ -10,11 +10,11 @@ from unittest.mock import MagicMock
 
 import click
 
-from p2pmods.api.metrics import Metrics
 from p2pmods.cli.app import SECTIONS as HELP_SECTIONS
 from p2pmods.cli.app import app
 from p2pmods.cli.options import SettingOption
 from p2pmods.config.settings import SETTINGS
+from p2pmods.node.api.metrics import Metrics
 
 PAGES = sorted((Path(__file__).parents[1] / "docs" / "reference").glob("*.md"))
 GENERATED = re.compile(r"^(<!-- generated: (\w+) -->\n).*?^(?=<!-- end -->$)", re.DOTALL | re.MULTILINE)
@@ -57,7 +57,7 @@ def runnable(path, command):
 
 def synopsis(path, command):
     """Return a command with its flags and arguments, except for `--data` and `--help`."""
-    context = click.Context(command)
+    context = click.Context(command, **app.context_settings)  # click caches the help option of the first context
     params = command.get_params(context)
     words = [path]
     for option in params:

@@ -5,7 +5,6 @@ limit.
 from __future__ import annotations
 
 import ast
-import sys
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -18,56 +17,39 @@ if TYPE_CHECKING:
 
 ROOT = Path(p2pmods.__file__).parent
 
-# From top to bottom. A module may import only from its own layer and the layers below it.
-LAYERS = (
-    ("cli",),
-    ("node",),
-    ("api",),
-    ("control",),
-    ("replication",),
-    ("team",),
-    ("projects",),
-    ("sharing",),
-    ("fetch",),
-    ("maintenance", "buildcache"),
-    ("ingest",),
-    ("alarms",),
-    ("sumdb_client",),
-    (
-        "mesh.mesh",
-        "mesh.all_meshes",
-        "mesh.builders",
-        "mesh.report",
-        "mesh.coordinator",
-        "mesh.sumdb_peers",
-    ),
-    ("mesh.directory",),
-    ("mesh.transfer",),
-    ("mesh.search",),
-    ("mesh.membership", "mesh.upload_policy"),
-    ("mesh.discovery",),
-    ("mesh",),  # the limits, messages and policies that the folders above share
-    ("mesh.links",),
-    ("bucket",),
-    ("testing",),  # used only by the demo, the tests and the simulations
-    ("upstream",),
-    ("store",),
-    ("httpd",),
-    ("trust",),
-    ("protocol.transfer", "protocol.buildcache", "protocol.roles", "protocol.replication", "protocol.team"),
-    ("protocol.directory",),
-    ("protocol.membership",),
-    ("protocol.identity",),
-    ("protocol.wire",),
-    ("protocol",),
-    ("sumdb",),
-    ("config", "logs"),
-    ("policy",),
-    ("gocmd", "concurrency"),
-    ("gomod", "version"),
-    ("errors", "problems", "suggested_commands", "reports", "system", "util"),
-)
-SANS_IO = ("trust", "protocol", "sumdb", "gomod", "reports", "util")
+# From top to bottom: the packages, and the layers in each. A module may import only from its own layer and the layers
+# below it. A layer names subpackages or modules, and "" stands for the rest of the package.
+PACKAGES = {
+    "cli": [""],
+    "node": ["", "api", "control"],
+    "builds": ["", "replication", "projects", "buildcache"],
+    "proxy": ["", "sharing", "fetch", "maintenance", "ingest", "alarms"],
+    "mesh": [
+        "team",
+        "mesh all_meshes builders report coordinator sumdb_peers",
+        "directory",
+        "transfer",
+        "search",
+        "membership upload_policy",
+        "discovery",
+        "",  # the limits, messages and policies that the folders above share
+        "links",
+    ],
+    "sources": ["", "sumdb_client", "bucket", "upstream"],
+    "store": ["", "trust"],
+    "protocol": ["transfer buildcache roles replication team", "directory", "membership", "identity", "wire", ""],
+    "testing": [""],  # used only by the demo, the tests and the simulations
+    "config": ["", "policy"],
+    "go": ["", "sumdb", "gocmd", "gomod"],
+    "version": [""],
+    "base": ["", "httpd", "logs", "concurrency", "errors problems suggested_commands reports system util"],
+}
+LAYERS = [
+    [f"{package}.{part}" for part in layer.split()] or [package]
+    for package, layers in PACKAGES.items()
+    for layer in layers
+]
+SANS_IO = ("store.trust", "protocol", "go.sumdb", "go.gomod", "base.reports", "base.util")
 IO_MODULES = frozenset(
     {"trio", "httpx", "socket", "os", "time", "random", "pathlib", "secrets", "subprocess", "threading"}
 )
@@ -179,5 +161,8 @@ def test_there_are_no_import_cycles() -> None:
 
 
 def test_every_package_is_assigned_to_a_layer() -> None:
-    found = {layer_of(module_name(path)) for path in MODULES} - {"", "__main__"}
-    assert found <= set(HEIGHT), sys.modules[__name__].__doc__
+    assert {layer_of(module_name(path)) for path in MODULES} - {"", "__main__"} == set(HEIGHT)
+
+
+def test_there_are_at_most_twelve_packages() -> None:
+    assert len(list(ROOT.glob("*/__init__.py"))) <= 12

@@ -147,5 +147,5 @@ def test_the_architecture_page_lists_the_sources_in_the_order_of_the_code() -> N
     table = table.partition("\n\n")[0]
     documented = [name for row in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[2])]
     assert documented == re.findall(
-        r"yield _source\(search\.(\w+)", (ROOT / "p2pmods/fetch/fetcher.py").read_text("utf-8")
+        r"yield _source\(search\.(\w+)", (ROOT / "p2pmods/proxy/fetch/fetcher.py").read_text("utf-8")
     )

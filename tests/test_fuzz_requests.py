@@ -15,7 +15,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from tests.fuzz_requests import RequestFuzzer, fuzzed_responses
 from tests.world import WIDGET
 

@@ -16,15 +16,15 @@ import pytest
 import trio
 
 from p2pmods.cli.app import app
+from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.settings import SETTINGS
-from p2pmods.control.importing import ImportOutcome
-from p2pmods.gomod.module import FileKind, ModuleVersion
-from p2pmods.ingest.fetch_result import FailureVerdict
-from p2pmods.policy.marks import MarkState
+from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.node.control.importing import ImportOutcome
 from p2pmods.protocol.membership.table import MemberState
+from p2pmods.proxy.ingest.fetch_result import FailureVerdict
+from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.trust.evidence import SourceKind
 from tests.cli.conftest import home  # noqa: F401 (a fixture)
 from tests.cli.world import COLOR, GREET, NEWER, World, read_until
 

@@ -12,7 +12,7 @@ import attrs
 import pytest
 
 import p2pmods
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.records import NodeRecord
 from p2pmods.protocol.wire.codec import MAX_ELEMENTS, MAX_MESSAGE, decode, encode, registered
 from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_frame

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import trio
 
-from p2pmods.bucket.limits import BucketLimits
 from p2pmods.config import load_config
 from p2pmods.config.values import DiskLimit
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.zipcheck import check_module_zip
-from p2pmods.node import Node, run_node
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.zipcheck import check_module_zip
 from p2pmods.node.limits import NodeLimits
+from p2pmods.node.run import run_node
 from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
     from pathlib import Path
 
-    from p2pmods.ingest.limits import ProofLimits
+    from p2pmods.node.handle import Node
+    from p2pmods.proxy.ingest.limits import ProofLimits
 
 WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
 SWARM = Swarm("tests", b"\x5a" * 32)

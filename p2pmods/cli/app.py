@@ -11,6 +11,8 @@ from typing import Final
 
 import click
 
+from p2pmods.base.errors import UsageError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli import command_groups, team_commands
 from p2pmods.cli.client.settings_and_store import version_check_pending
 from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
@@ -26,8 +28,6 @@ from p2pmods.cli.options import (
     with_settings,
     yes_option,
 )
-from p2pmods.errors import UsageError
-from p2pmods.suggested_commands import suggest
 
 # The sections of `--help`, and those that `help --all` adds. Every command is in one of them.
 SECTIONS: Final = {
@@ -80,7 +80,7 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
         ctx.invoke(version_)
         ctx.exit()
     if licences:
-        from p2pmods.system.onefile import licenses as all_licences
+        from p2pmods.base.system.onefile import licenses as all_licences
 
         click.echo(all_licences())
         ctx.exit()

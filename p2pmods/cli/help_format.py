@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from p2pmods.base.errors import UsageError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.options import SettingOption, setting_options
-from p2pmods.errors import UsageError, printable
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

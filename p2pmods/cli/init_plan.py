@@ -6,6 +6,9 @@ import os
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
+from p2pmods.base.problems import HINT
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.build_cache import has_trimpath
 from p2pmods.cli.go.editor import read_state
 from p2pmods.cli.go.goprivate import strict_mode_obstacle
@@ -18,10 +21,7 @@ from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import NO_PATTERNS
 from p2pmods.config.values import Replicate
-from p2pmods.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.problems import HINT
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

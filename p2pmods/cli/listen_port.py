@@ -21,6 +21,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import UserError, problem_of
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.accounts import is_only_user, own_account
+from p2pmods.base.system.files import write_atomic
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, inherited_flags
 from p2pmods.cli.service.activation import can_be_held, held_address
@@ -32,15 +36,11 @@ from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import collect, default_data
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT, Address
-from p2pmods.control.verdict import go_report
-from p2pmods.errors import UserError, problem_of
-from p2pmods.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.verdict import go_report
 from p2pmods.store.datadir import identity_file
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.accounts import is_only_user, own_account
-from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping

@@ -11,13 +11,13 @@ from typing import Final, NoReturn
 
 import click
 
+from p2pmods.base.errors import P2pmodsError, UsageError, UserError, describe_error, leaf_exceptions, printable
+from p2pmods.base.problems import Problem
+from p2pmods.base.system.onefile import lock_unpacked_directory, reset_child_environment
 from p2pmods.cli.fast_imports import deferred_dataclass_methods
 from p2pmods.cli.signals import interrupted_status, treat_sigterm_as_ctrl_c
 from p2pmods.cli.terminal.output import FailureLine, render
 from p2pmods.cli.terminal.streams import discard_stdout, flush_or_discard_stdout, is_broken_pipe, prepare_streams
-from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, leaf_exceptions, printable
-from p2pmods.problems import Problem
-from p2pmods.system.onefile import lock_unpacked_directory, reset_child_environment
 
 # The variable that a shell sets to request completions, as click names it.
 COMPLETION_VARIABLE: Final = "_P2PMODS_COMPLETE"

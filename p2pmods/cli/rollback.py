@@ -9,11 +9,11 @@ import threading
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
+from p2pmods.base.errors import P2pmodsError, describe_error, printable_problem
+from p2pmods.base.problems import HINT
+from p2pmods.base.system.files import open_for_reading, write_atomic
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
 from p2pmods.cli.terminal.output import warn
-from p2pmods.errors import P2pmodsError, describe_error, printable_problem
-from p2pmods.problems import HINT
-from p2pmods.system.files import open_for_reading, write_atomic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -10,9 +10,9 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.system.programs import invocation, look_path
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS, available_signals, not_ignored
-from p2pmods.errors import UserError, printable
-from p2pmods.system.programs import invocation, look_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -39,7 +39,7 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
     """
     found = look_path(name, environ, like_shell=True)
     if found is None and name == "go":
-        from p2pmods.gocmd.run_go import find_go
+        from p2pmods.go.gocmd.run_go import find_go
 
         go = find_go(environ)
         found = None if go is None else str(go)

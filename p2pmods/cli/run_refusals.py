@@ -19,21 +19,21 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import P2pmodsError, UserError, printable
+from p2pmods.base.system.programs import invocation
 from p2pmods.cli.go.refused_versions import GoModuleCache, ask_refusals, by_module
 from p2pmods.cli.terminal.output import FailureLine, plural
-from p2pmods.errors import P2pmodsError, UserError, printable
-from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
-from p2pmods.gomod.paths import is_toolchain, module_path_prefixes
-from p2pmods.gomod.patterns import Patterns, can_match
-from p2pmods.system.programs import invocation
+from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_version
+from p2pmods.go.gomod.paths import is_toolchain, module_path_prefixes
+from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from p2pmods.base.reports.refusals import RefusedVersion
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.gocmd.arguments import GoCommand
-    from p2pmods.gocmd.project import Project
-    from p2pmods.reports.refusals import RefusedVersion
+    from p2pmods.go.gocmd.arguments import GoCommand
+    from p2pmods.go.gocmd.project import Project
 
 MAX_SHOWN: Final = 20  # refused versions in one report
 GO_TIMEOUT: Final = 1800.0  # seconds; `go` first downloads the other modules of the build

@@ -9,6 +9,8 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import MalformedData, UsageError, UserError, printable, printable_problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import plural
@@ -31,17 +33,15 @@ from p2pmods.config.team_patterns import (
     team_patterns_from_goprivate,
 )
 from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
-from p2pmods.control.team_health import access_problem
-from p2pmods.errors import MalformedData, UsageError, UserError, printable, printable_problem
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.team_health import access_problem
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.base.reports.team import MembershipReport
     from p2pmods.config import Config
     from p2pmods.config.tickets import Ticket
-    from p2pmods.reports.team import MembershipReport
 
 
 class OutdatedInvite(UserError):
@@ -230,8 +230,8 @@ def exposure_lines(config: Config, team: PrivateSwarm) -> list[str]:
 
 
 def _is_former_secret(directory: Path, invited: PrivateSwarm, team: PrivateSwarm) -> bool:
+    from p2pmods.mesh.team.roster import read_roster  # Imported late, because they are slow to load.
     from p2pmods.protocol.identity.swarm import Swarm
-    from p2pmods.team.roster import read_roster  # Imported late, because they are slow to load.
 
     roster = read_roster(directory, Swarm(team.name, team.secret))
     return is_successor(invited.secret, team.secret) or bool(roster.successors(Swarm(invited.name, invited.secret)))

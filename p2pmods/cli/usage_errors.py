@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from p2pmods.errors import printable
-from p2pmods.suggested_commands import suggest
+from p2pmods.base.errors import printable
+from p2pmods.base.suggested_commands import suggest
 
 
 def describe_usage_error(error: click.UsageError) -> str:

@@ -8,7 +8,7 @@ and defaults to build the `Config`.
 and for paths shared within a team on `team_paths.py` and `team_patterns.py`.
 
 `data_directory.py` creates the data directory, and `secret_files.py` writes files that only their owner can read.
-Most other modules each read or write one file in that directory.
+Most other modules each read or write one file in that directory. `policy/` decides whether a version may be used.
 """
 
 from p2pmods.config.load import default_data, load_config

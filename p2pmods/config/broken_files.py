@@ -11,13 +11,13 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
-from p2pmods.system.state_files import BrokenFile
+from p2pmods.base.system.state_files import BrokenFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from p2pmods.errors import UserError
+    from p2pmods.base.errors import UserError
 
 T = TypeVar("T")
 

@@ -10,9 +10,9 @@ import errno
 import os
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from p2pmods.errors import StoreError, UserError
-from p2pmods.system.files import fallback_directory, is_private_directory
-from p2pmods.system.state_files import BrokenFile, DamagedFile, read_json
+from p2pmods.base.errors import StoreError, UserError
+from p2pmods.base.system.files import fallback_directory, is_private_directory
+from p2pmods.base.system.state_files import BrokenFile, DamagedFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import read_regular
-from p2pmods.system.linux_links import Link, read_links
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.files import read_regular
+from p2pmods.base.system.linux_links import Link, read_links
 
 if TYPE_CHECKING:
     from p2pmods.config.settings import Config

@@ -14,19 +14,19 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import MalformedData, UserError
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.errors import MalformedData, UserError
-from p2pmods.gomod.goproxy import ProxyStep, parse_goproxy
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gomod.goproxy import ProxyStep, parse_goproxy
 
 if TYPE_CHECKING:
     from p2pmods.config.settings import Config
     from p2pmods.config.setup_record import SetupRecord
     from p2pmods.config.values import Address
-    from p2pmods.gocmd.settings import GoValues
+    from p2pmods.go.gocmd.settings import GoValues
 
 Steps = tuple[ProxyStep, ...]
 

@@ -22,6 +22,10 @@ import unicodedata
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
@@ -36,16 +40,12 @@ from p2pmods.config.values import (
     parse_swarm,
     parse_text,
 )
-from p2pmods.errors import UserError
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.gomod.patterns import Patterns
+    from p2pmods.go.gomod.patterns import Patterns
 
 FILE_NAME: Final = "swarms.json"
 TEAM_DIRECTORY: Final = "rosters"  # It has each team's roster, document and catalogs, as KIND-NAME.json.

@@ -9,6 +9,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.broken_files import tolerate, unreported_problems
 from p2pmods.config.go_upstream import GoUpstream
 from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env, shell_lists
@@ -28,12 +30,10 @@ from p2pmods.config.sources import (
 )
 from p2pmods.config.tokens import tokens_path
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
-from p2pmods.errors import UserError
-from p2pmods.gocmd.settings import GoSettings, env_file
-from p2pmods.gomod.goproxy import ProxyStep
-from p2pmods.gomod.gosumdb import SumdbSetting, format_gosumdb
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gocmd.settings import GoSettings, env_file
+from p2pmods.go.gomod.goproxy import ProxyStep
+from p2pmods.go.gomod.gosumdb import SumdbSetting, format_gosumdb
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

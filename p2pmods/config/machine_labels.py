@@ -6,9 +6,9 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.state_files import BrokenFile, read_json
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

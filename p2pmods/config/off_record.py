@@ -6,10 +6,10 @@ import os
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import read_json
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.setup_record import MAX_FILE_SIZE, parse_setup_record
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.state_files import read_json
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from p2pmods.gomod.patterns import Patterns, can_match
+from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -28,26 +28,26 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 
+from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.go_upstream import GoUpstream
 from p2pmods.config.pattern_normalization import EMPTY_VALUES
 from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, go_env_problems, lists_from_go_env
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.system.state_files import BrokenFile, read_json
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.base.problems import Problem
+    from p2pmods.base.reports.status import PrivacyReport
     from p2pmods.config.go_upstream import Steps, UpstreamChoice
     from p2pmods.config.settings import Config
     from p2pmods.config.values import Address, SwarmSetting
-    from p2pmods.gocmd.settings import GoSettings, GoValues
-    from p2pmods.gomod.patterns import PathMatcher
-    from p2pmods.problems import Problem
-    from p2pmods.reports.status import PrivacyReport
+    from p2pmods.go.gocmd.settings import GoSettings, GoValues
+    from p2pmods.go.gomod.patterns import PathMatcher
 
 FILE_NAME: Final = "private.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes

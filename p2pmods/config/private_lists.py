@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, parse_go_patterns
 from p2pmods.config.team_patterns import overbroad_pattern_error
-from p2pmods.gomod.patterns import Patterns, can_match
+from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

@@ -5,10 +5,10 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.errors import UserError
-from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from pathlib import Path

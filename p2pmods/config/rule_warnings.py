@@ -13,17 +13,17 @@ from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import InvalidPath, printable
-from p2pmods.gomod.module import escape_path
-from p2pmods.gomod.version_range import parse_range
-from p2pmods.problems import Problem
+from p2pmods.base.errors import InvalidPath, printable
+from p2pmods.base.problems import Problem
+from p2pmods.go.gomod.module import escape_path
+from p2pmods.go.gomod.version_range import parse_range
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from p2pmods.config.policy.rules import Rule
     from p2pmods.config.settings import Config
-    from p2pmods.policy.rules import Rule
 
 MAX_WARNINGS: Final = 20
 MAX_SHOWN_PATTERNS: Final = 5  # A hint does not repeat a rule that has more.

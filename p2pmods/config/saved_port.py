@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.system.files import read_regular
+from p2pmods.base.system.files import read_regular
 
 if TYPE_CHECKING:
     from pathlib import Path

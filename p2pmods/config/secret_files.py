@@ -8,7 +8,7 @@ import shlex
 import stat
 from typing import TYPE_CHECKING
 
-from p2pmods.system.files import write_atomic
+from p2pmods.base.system.files import write_atomic
 
 if TYPE_CHECKING:
     from pathlib import Path

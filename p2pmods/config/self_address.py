@@ -9,7 +9,7 @@ from urllib.parse import SplitResult, urlsplit
 from p2pmods.config.values import Address, is_loopback_host
 
 if TYPE_CHECKING:
-    from p2pmods.gomod.goproxy import ProxyStep
+    from p2pmods.go.gomod.goproxy import ProxyStep
 
 # Ends the node's URL if a pipe follows it in GOPROXY. It says that an error status would not stop the client.
 FALLBACK_MARK: Final = "/with-fallback"

@@ -9,26 +9,26 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+from p2pmods.base.errors import MalformedData, P2pmodsError
 from p2pmods.config import values
 from p2pmods.config.bucket_url import parse_bucket_url
 from p2pmods.config.joined_swarms import parse_swarm_setting
 from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.pattern_normalization import parse_user_patterns
-from p2pmods.errors import MalformedData, P2pmodsError
-from p2pmods.gomod.goproxy import parse_goproxy
-from p2pmods.gomod.gosumdb import parse_gosumdb
-from p2pmods.policy.rules import format_rules, parse_rules
+from p2pmods.config.policy.rules import format_rules, parse_rules
+from p2pmods.go.gomod.goproxy import parse_goproxy
+from p2pmods.go.gomod.gosumdb import parse_gosumdb
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
+    from p2pmods.base.reports.cli_json_output import SettingReport
+    from p2pmods.config.policy.rules import Rule
     from p2pmods.config.values import Address, DiskLimit, SwarmSetting, UploadLimit
-    from p2pmods.gomod.goproxy import ProxyStep
-    from p2pmods.gomod.gosumdb import SumdbSetting
-    from p2pmods.gomod.patterns import Patterns
-    from p2pmods.policy.rules import Rule
-    from p2pmods.reports.cli_json_output import SettingReport
+    from p2pmods.go.gomod.goproxy import ProxyStep
+    from p2pmods.go.gomod.gosumdb import SumdbSetting
+    from p2pmods.go.gomod.patterns import Patterns
 
 DERIVED: Final = object()  # marks a default that comes from Go's settings or from other settings
 PREFIX: Final = "P2PMODS_"

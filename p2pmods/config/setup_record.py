@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.system.state_files import read_json
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.errors import UserError
-from p2pmods.system.state_files import read_json
 
 if TYPE_CHECKING:
     from pathlib import Path

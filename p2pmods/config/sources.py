@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Final
 
 import platformdirs
 
+from p2pmods.base.errors import UsageError, UserError, printable, problem_of
+from p2pmods.base.suggested_commands import quoted
+from p2pmods.base.system.files import read_regular
+from p2pmods.base.util.redact import redact_invalid_url
 from p2pmods.config.broken_files import tolerate
+from p2pmods.config.policy.rules import parse_rules
 from p2pmods.config.secret_files import permissions_warning
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
-from p2pmods.errors import UsageError, UserError, printable, problem_of
-from p2pmods.policy.rules import parse_rules
-from p2pmods.suggested_commands import quoted
-from p2pmods.system.files import read_regular
-from p2pmods.util.redact import redact_invalid_url
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -13,11 +13,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.errors import problem_of
+from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.joined_swarms import TEAM_DIRECTORY
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_policy import TeamPolicy, parse_policy
-from p2pmods.errors import problem_of
-from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

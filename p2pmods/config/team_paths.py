@@ -19,7 +19,7 @@ from p2pmods.config.team_patterns import (
     split_patterns,
     subtract_patterns,
 )
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

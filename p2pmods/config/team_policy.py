@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from functools import lru_cache, reduce
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.errors import printable
+from p2pmods.config.policy.rule_intersection import intersect_allowed
+from p2pmods.config.policy.rules import parse_rules
 from p2pmods.config.team_patterns import NO_PATTERNS, join_patterns, parse_team_patterns
 from p2pmods.config.values import parse_cooldown, parse_patterns_text
-from p2pmods.errors import printable
-from p2pmods.policy.rule_intersection import intersect_allowed
-from p2pmods.policy.rules import parse_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from p2pmods.gomod.patterns import Patterns
-    from p2pmods.policy.rules import Rule
+    from p2pmods.config.policy.rules import Rule
+    from p2pmods.go.gomod.patterns import Patterns
 
 MAX_POLICY_SIZE: Final = 256 << 10  # bytes
 MAX_RULES: Final = 2000

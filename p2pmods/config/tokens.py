@@ -14,10 +14,10 @@ import stat
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from p2pmods.errors import UserError
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import copy_access, edit_lock, write_atomic
-from p2pmods.system.state_files import DamagedFile, Invalid, read_json
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.files import copy_access, edit_lock, write_atomic
+from p2pmods.base.system.state_files import DamagedFile, Invalid, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -14,9 +14,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.machine_labels import is_machine_name
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.errors import PeerError, PeerTimeout
+from p2pmods.base.errors import PeerError, PeerTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.wire.sumdb_messages import SumdbRequest
 
@@ -21,7 +21,7 @@ def teams_first(meshes: Iterable[Mesh]) -> list[Mesh]:
     """Sort meshes into the order in which to try them: the teams, then the public swarm.
 
     During a rotation, a team's older mesh comes first: by the time it fails, its members have reached the newer one.
-    All nodes must agree on this order; see `p2pmods.fetch.peers.claim_chain`.
+    All nodes must agree on this order; see `p2pmods.proxy.fetch.peers.claim_chain`.
     """
     return sorted(meshes, key=lambda mesh: (mesh.policy.is_public, mesh.swarm.name, mesh.created_at))
 

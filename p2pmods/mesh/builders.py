@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config import Config
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.discovery.discovery import Dial
     from p2pmods.mesh.discovery.interfaces import LocalAddresses

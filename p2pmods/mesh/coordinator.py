@@ -10,10 +10,10 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.protocol.directory.messages import Renew
 from p2pmods.protocol.membership.actions import Joined
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort, DiscoveryPolicy
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.admission import LinkTable

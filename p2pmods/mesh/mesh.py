@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.concurrency.supervision import open_tasks, supervised
-from p2pmods.errors import MalformedData, PeerError
+from p2pmods.base.concurrency.supervision import open_tasks, supervised
+from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.mesh.builders import (
     MeshContext,
     MeshInputs,
@@ -43,10 +43,10 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config import Config
+    from p2pmods.config.policy.marks import Marks
     from p2pmods.config.values import Address
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.policy.marks import Marks
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from p2pmods.base.problems import Code
 from p2pmods.mesh.links.connection import OtherSecret
-from p2pmods.problems import Code
 from p2pmods.protocol.membership.table import MemberState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from p2pmods.base.reports.common import TrafficReport
+    from p2pmods.base.reports.mesh import MeshReport, PeerReport, PeerSummary, SwarmReport, UnreachedPeer
     from p2pmods.mesh.links.statistics import PeerStatistics
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import SignedRecord
-    from p2pmods.reports.common import TrafficReport
-    from p2pmods.reports.mesh import MeshReport, PeerReport, PeerSummary, SwarmReport, UnreachedPeer
     from p2pmods.store.types import FileTraffic
 
 

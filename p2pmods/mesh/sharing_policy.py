@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.gomod.module import FileKind
-from p2pmods.trust.evidence import SumdbProof
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.store.trust.evidence import SumdbProof
 
 if TYPE_CHECKING:
     from collections.abc import Callable

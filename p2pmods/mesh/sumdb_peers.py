@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.errors import PeerError, PeerTimeout
+from p2pmods.base.errors import PeerError, PeerTimeout
 from p2pmods.protocol.wire.sumdb_messages import (
     AskHead,
     AskRecord,
@@ -20,7 +20,7 @@ from p2pmods.protocol.wire.sumdb_messages import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
-from p2pmods.concurrency.ticks import next_tick
+from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.mesh.discovery.interfaces import (
     POWER_SUPPLY_DIR,
     InterfaceKind,

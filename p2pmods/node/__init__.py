@@ -6,9 +6,6 @@ Open `run.py` first: `run_node` owns a node from start to stop, and gives its ca
 - `swarms.py` manages the swarms that the node belongs to, with one runner (`swarm_runner.py`) for each.
 - `status.py` and `health.py` assemble the status report, and `node_file.py` tells commands where the node listens.
 - `limits.py` collects the limits of all components, and `open_files.py` budgets the file descriptors.
+
+`api/` serves HTTP, and `control/` does the work of the commands, also while the node is stopped.
 """
-
-from p2pmods.node.handle import Node
-from p2pmods.node.run import run_node
-
-__all__ = ["Node", "run_node"]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import error_boundary, supervised
+from p2pmods.base.concurrency.supervision import error_boundary, supervised
 from p2pmods.node.build_api import ApiParts, build_api
 from p2pmods.node.build_bucket import build_bucket
 from p2pmods.node.build_control import ControlParts, build_control
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from contextlib import ExitStack
 
-    from p2pmods.bucket.client import Bucket
-    from p2pmods.reports.status import HttpsReport
+    from p2pmods.base.reports.status import HttpsReport
+    from p2pmods.sources.bucket.client import Bucket
 
 log = structlog.get_logger()
 

@@ -10,41 +10,41 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.api.access_log import AccessLog
-from p2pmods.api.app import Apis, App, Listener
-from p2pmods.api.authentication import Authenticator
-from p2pmods.api.bulk_fetch import BulkFetch
-from p2pmods.api.control import ControlApi
-from p2pmods.api.endpoints.get_check_import import FileEndpoints
-from p2pmods.api.endpoints.node import NodeEndpoints
-from p2pmods.api.endpoints.sessions import SessionEndpoints
-from p2pmods.api.endpoints.sharing import SharingEndpoints
-from p2pmods.api.metrics import Metrics
-from p2pmods.api.module_proxy import ModuleProxyApi
-from p2pmods.api.probes import Probes, is_probe, is_probe_by_address
-from p2pmods.api.public_modules import PublicModulesApi
-from p2pmods.api.publishing import PublishApi
-from p2pmods.api.response_counts import ResponseCounts
-from p2pmods.api.sumdb import SumdbApi
-from p2pmods.concurrency.supervision import log_internal_error
+from p2pmods.base.concurrency.supervision import log_internal_error
+from p2pmods.base.httpd.browser_guard import allowed_hosts
+from p2pmods.base.httpd.certificate import ServerCertificate
+from p2pmods.base.httpd.listening import address
+from p2pmods.base.httpd.server import Server
+from p2pmods.builds.projects.build_watcher import BuildWatcher
 from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.tokens import tokens_path
-from p2pmods.httpd.browser_guard import allowed_hosts
-from p2pmods.httpd.certificate import ServerCertificate
-from p2pmods.httpd.listening import address
-from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
+from p2pmods.node.api.access_log import AccessLog
+from p2pmods.node.api.app import Apis, App, Listener
+from p2pmods.node.api.authentication import Authenticator
+from p2pmods.node.api.bulk_fetch import BulkFetch
+from p2pmods.node.api.control import ControlApi
+from p2pmods.node.api.endpoints.get_check_import import FileEndpoints
+from p2pmods.node.api.endpoints.node import NodeEndpoints
+from p2pmods.node.api.endpoints.sessions import SessionEndpoints
+from p2pmods.node.api.endpoints.sharing import SharingEndpoints
+from p2pmods.node.api.metrics import Metrics
+from p2pmods.node.api.module_proxy import ModuleProxyApi
+from p2pmods.node.api.probes import Probes, is_probe, is_probe_by_address
+from p2pmods.node.api.public_modules import PublicModulesApi
+from p2pmods.node.api.publishing import PublishApi
+from p2pmods.node.api.response_counts import ResponseCounts
+from p2pmods.node.api.sumdb import SumdbApi
 from p2pmods.node.docker_listener import DockerListener
 from p2pmods.node.http_servers import Https, HttpServers
-from p2pmods.projects.build_watcher import BuildWatcher
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.api.endpoints.endpoint import Endpoint
-    from p2pmods.httpd.message import Exchange, Request, Response
-    from p2pmods.httpd.parser import ServerLimits
+    from p2pmods.base.httpd.message import Exchange, Request, Response
+    from p2pmods.base.httpd.parser import ServerLimits
+    from p2pmods.node.api.endpoints.endpoint import Endpoint
     from p2pmods.node.build_control import ControlParts
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods.bucket.client import Bucket
-from p2pmods.bucket.reader import BucketReader
+from p2pmods.sources.bucket.client import Bucket
+from p2pmods.sources.bucket.reader import BucketReader
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import NodeContext

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods.control.get_and_check import FileCommands
-from p2pmods.control.importing import Importer
-from p2pmods.control.publishing import Publisher
-from p2pmods.control.running_node_commands import NodeCommands
+from p2pmods.builds.projects.go_sessions import GoSessions
+from p2pmods.node.control.get_and_check import FileCommands
+from p2pmods.node.control.importing import Importer
+from p2pmods.node.control.publishing import Publisher
+from p2pmods.node.control.running_node_commands import NodeCommands
 from p2pmods.node.status import StatusReporter
-from p2pmods.projects.go_sessions import GoSessions
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext

@@ -8,25 +8,25 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
+from p2pmods.builds.projects.sessions import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.config.setup_record import strict_token
-from p2pmods.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.node.swarm_runner import NodeKey
 from p2pmods.node.swarms import Swarms
-from p2pmods.projects.sessions import SessionRegistry
 from p2pmods.protocol.identity.key import SEED_SIZE
+from p2pmods.proxy.alarms.raising import Alarms, UnprovenDeliveries
 from p2pmods.store.datadir.identity_file import load_or_create
-from p2pmods.trust.manifest import Signers
+from p2pmods.store.trust.manifest import Signers
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Mapping, Sequence
 
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store

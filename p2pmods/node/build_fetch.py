@@ -6,35 +6,35 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.fetch.bucket_modules import BucketModules
-from p2pmods.fetch.bucket_private_modules import BucketPrivateModules
-from p2pmods.fetch.cache_contents import Copy, LocalFiles
-from p2pmods.fetch.delta import Deltas
-from p2pmods.fetch.fetcher import Fetcher
-from p2pmods.fetch.peers.client import PeerFetcher
-from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
-from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
-from p2pmods.fetch.prefetch import Prefetcher
-from p2pmods.fetch.recent_failures import RecentFailures
-from p2pmods.fetch.sources import Peers, Sources
-from p2pmods.fetch.upstream_block_check import PolicyCheck
-from p2pmods.fetch.version_cooldown import Cooldown
-from p2pmods.fetch.version_lists import VersionLists
-from p2pmods.fetch.withdrawals import Withdrawals
-from p2pmods.projects.follower import Follower
-from p2pmods.projects.registry import Projects
-from p2pmods.projects.reports import ProjectReports
-from p2pmods.projects.used_files import UsedFiles
+from p2pmods.builds.projects.follower import Follower
+from p2pmods.builds.projects.registry import Projects
+from p2pmods.builds.projects.reports import ProjectReports
+from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.proxy.fetch.bucket_modules import BucketModules
+from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
+from p2pmods.proxy.fetch.cache_contents import Copy, LocalFiles
+from p2pmods.proxy.fetch.delta import Deltas
+from p2pmods.proxy.fetch.fetcher import Fetcher
+from p2pmods.proxy.fetch.peers.client import PeerFetcher
+from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
+from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+from p2pmods.proxy.fetch.prefetch import Prefetcher
+from p2pmods.proxy.fetch.recent_failures import RecentFailures
+from p2pmods.proxy.fetch.sources import Peers, Sources
+from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+from p2pmods.proxy.fetch.version_cooldown import Cooldown
+from p2pmods.proxy.fetch.version_lists import VersionLists
+from p2pmods.proxy.fetch.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from p2pmods.bucket.reader import BucketReader
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.sources.bucket.reader import BucketReader
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

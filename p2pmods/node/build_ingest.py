@@ -7,16 +7,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.ingest.burst_detector import BurstDetector
-from p2pmods.ingest.deferred_proofs import DeferredProofs
-from p2pmods.ingest.ingester import Ingester
-from p2pmods.ingest.private_module_verifier import ManifestVerifier
-from p2pmods.ingest.prover import Prover
-from p2pmods.ingest.streaming_gate_lookups import StreamProver
-from p2pmods.ingest.write_behind import WriteBehind
-from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
-from p2pmods.maintenance.tasks import Maintenance
 from p2pmods.node import open_files
+from p2pmods.proxy.ingest.burst_detector import BurstDetector
+from p2pmods.proxy.ingest.deferred_proofs import DeferredProofs
+from p2pmods.proxy.ingest.ingester import Ingester
+from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
+from p2pmods.proxy.ingest.prover import Prover
+from p2pmods.proxy.ingest.streaming_gate_lookups import StreamProver
+from p2pmods.proxy.ingest.write_behind import WriteBehind
+from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
+from p2pmods.proxy.maintenance.tasks import Maintenance
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.module_cache import ModuleCache
 

@@ -10,28 +10,28 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.config.values import Replicate
-from p2pmods.maintenance.disk_limit import limit_in_bytes
+from p2pmods.mesh.team.roster import has_catalogs
+from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 from p2pmods.store.datadir.seed_progress import SeedFile
 from p2pmods.store.eviction_and_withdrawal import LAPTOP_SHARE, TEAM_WATER, Demand
-from p2pmods.team.roster import has_catalogs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from p2pmods.base.reports.projects import ReplicationReport
+    from p2pmods.builds.projects.build_watcher import BuildWatcher
+    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.replication.copier import Copier
+    from p2pmods.builds.replication.gate import CopyGate
+    from p2pmods.builds.replication.keeper import Keeper
+    from p2pmods.builds.replication.replicator import Replicator
+    from p2pmods.builds.replication.seed_queue import SeedQueue
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
-    from p2pmods.projects.build_watcher import BuildWatcher
-    from p2pmods.projects.registry import Projects
-    from p2pmods.replication.copier import Copier
-    from p2pmods.replication.gate import CopyGate
-    from p2pmods.replication.keeper import Keeper
-    from p2pmods.replication.replicator import Replicator
-    from p2pmods.replication.seed_queue import SeedQueue
-    from p2pmods.reports.projects import ReplicationReport
 
 
 @dataclass(slots=True, kw_only=True)
@@ -72,9 +72,9 @@ def build_replication(
     is_seed = config.seed and fetch.peers is not None
     if not (keeps_own or joins_teams or is_seed):
         return parts
-    from p2pmods.replication.copier import Copier
-    from p2pmods.replication.gate import CopyGate
-    from p2pmods.replication.seed_queue import SeedQueue
+    from p2pmods.builds.replication.copier import Copier
+    from p2pmods.builds.replication.gate import CopyGate
+    from p2pmods.builds.replication.seed_queue import SeedQueue
 
     swarms, limits = core.swarms, context.limits.mesh.seeds
     gate = parts.gate = CopyGate(lambda: swarms.policy, swarms.meshes, ingest.disk_limiter, config.data, limits)
@@ -109,8 +109,8 @@ def _add_keeper(
     upstream: UpstreamParts,
     fetch: FetchParts,
 ) -> None:
-    from p2pmods.replication.extras import Extras
-    from p2pmods.replication.keeper import Keeper
+    from p2pmods.builds.replication.extras import Extras
+    from p2pmods.builds.replication.keeper import Keeper
 
     def budget(demand: Demand) -> float:
         for_others = {} if parts.replicator is None else parts.replicator.plan.for_others
@@ -150,10 +150,10 @@ def _add_replicator(
     sumdb: SumdbParts,
     fetch: FetchParts,
 ) -> None:
-    from p2pmods.replication.exchange import Exchange
-    from p2pmods.replication.extras import Extras
-    from p2pmods.replication.plan import Planner, Role
-    from p2pmods.replication.replicator import Replicator
+    from p2pmods.builds.replication.exchange import Exchange
+    from p2pmods.builds.replication.extras import Extras
+    from p2pmods.builds.replication.plan import Planner, Role
+    from p2pmods.builds.replication.replicator import Replicator
 
     config, limits, reports = context.config, context.limits.projects, fetch.project_reports
 

@@ -6,21 +6,20 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.api.share import Share
-from p2pmods.buildcache.service import BuildCache
-from p2pmods.fetch.peers.client import RelayFetcher
+from p2pmods.base.problems import Problem
+from p2pmods.builds.buildcache.service import BuildCache
+from p2pmods.builds.projects.build_processes import caches_in_use
+from p2pmods.node.api.share import Share
 from p2pmods.node.swarm_runner import MeshParts
-from p2pmods.problems import Problem
-from p2pmods.projects.build_processes import caches_in_use
-from p2pmods.sharing.manifest_signer import ManifestSigner
-from p2pmods.sharing.shared_files import SharedFiles, public_files
-from p2pmods.sharing.withdrawal_reports import WithdrawalReports
+from p2pmods.proxy.fetch.peers.client import RelayFetcher
+from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
+from p2pmods.proxy.sharing.shared_files import SharedFiles, public_files
+from p2pmods.proxy.sharing.withdrawal_reports import WithdrawalReports
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.bucket.client import Bucket
-    from p2pmods.bucket.reader import BucketReader
+    from p2pmods.base.reports.status import BucketReport
     from p2pmods.config import Config
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
@@ -29,8 +28,9 @@ if TYPE_CHECKING:
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
     from p2pmods.node.swarms import Swarms
-    from p2pmods.reports.status import BucketReport
-    from p2pmods.sharing.bucket_writer import BucketWriter
+    from p2pmods.proxy.sharing.bucket_writer import BucketWriter
+    from p2pmods.sources.bucket.client import Bucket
+    from p2pmods.sources.bucket.reader import BucketReader
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,9 +121,9 @@ def _build_bucket_writer(
     config, store, queue = context.config, context.store, context.store.bucket_queue
     if bucket is None or not config.writes_to_bucket:
         return None
-    from p2pmods.sharing.bucket_checksums import ChecksumUploader
-    from p2pmods.sharing.bucket_files import FileUploader
-    from p2pmods.sharing.bucket_writer import BucketWriter
+    from p2pmods.proxy.sharing.bucket_checksums import ChecksumUploader
+    from p2pmods.proxy.sharing.bucket_files import FileUploader
+    from p2pmods.proxy.sharing.bucket_writer import BucketWriter
 
     queue.includes_unproven = config.bucket_private
     ingest.disk_limiter.bucket_zips = queue.zips

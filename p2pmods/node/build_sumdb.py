@@ -6,16 +6,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.ingest.peer_sumdb import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
+from p2pmods.proxy.ingest.peer_sumdb import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
+from p2pmods.sources.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
+from p2pmods.sources.sumdb_client.interface import NoSumdb
 from p2pmods.store.files.sumdb import SumdbFiles
-from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
-from p2pmods.sumdb_client.interface import NoSumdb
 
 if TYPE_CHECKING:
-    from p2pmods.bucket.reader import BucketReader
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_upstream import UpstreamParts
-    from p2pmods.sumdb_client.interface import SumdbClient
+    from p2pmods.sources.bucket.reader import BucketReader
+    from p2pmods.sources.sumdb_client.interface import SumdbClient
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,20 +6,20 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.concurrency.supervision import supervised
-from p2pmods.gocmd.run_go import find_go
+from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.node.health import CheckedClock
-from p2pmods.upstream.goproxy_list import Upstream
-from p2pmods.upstream.net.circuit_breaker import HostReachability
-from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.outage_probe import OutageProbe
-from p2pmods.upstream.vcs.client import VersionControl
-from p2pmods.upstream.vcs.errors import InternalHostGuard
+from p2pmods.sources.upstream.goproxy_list import Upstream
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
+from p2pmods.sources.upstream.vcs.client import VersionControl
+from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 
 if TYPE_CHECKING:
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.discovery.interfaces import Interface
     from p2pmods.node.build_core import CoreParts, NodeContext
 

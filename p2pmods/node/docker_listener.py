@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import supervised
+from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.base.httpd.listening import CannotListen, listen
+from p2pmods.base.problems import Problem
+from p2pmods.base.system.linux_links import arrival_interface
 from p2pmods.config.docker import NO_BRIDGE, Bridge, build_advice, connection_marker, find_bridges
-from p2pmods.httpd.listening import CannotListen, listen
 from p2pmods.mesh.discovery.network_watch import MachineWatch, fingerprint
-from p2pmods.problems import Problem
-from p2pmods.system.linux_links import arrival_interface
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
 
+    from p2pmods.base.httpd.server import Server
+    from p2pmods.base.reports.status import DockerReport
     from p2pmods.config import Config
-    from p2pmods.httpd.server import Server
-    from p2pmods.reports.status import DockerReport
 
 RETRY_DELAY: Final = 5.0  # seconds between attempts to listen while the port is in use
 

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.control.running_node_commands import NodeCommands
-    from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.ingest.prover import Prover
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.node.control.running_node_commands import NodeCommands
     from p2pmods.node.http_servers import HttpServers
     from p2pmods.node.swarm_runner import NodeKey
     from p2pmods.node.swarms import Swarms
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.ingest.prover import Prover
+    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store
-    from p2pmods.sumdb_client.interface import SumdbClient
-    from p2pmods.upstream.goproxy_list import Upstream
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

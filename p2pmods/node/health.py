@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from p2pmods.base.reports.status import HealthReport
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.reports.status import HealthReport
-    from p2pmods.upstream.goproxy_list import UpstreamStatistics
+    from p2pmods.sources.upstream.goproxy_list import UpstreamStatistics
 
 
 def clock_error(upstream: UpstreamStatistics) -> float | None:

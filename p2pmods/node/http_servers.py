@@ -7,21 +7,21 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.supervision import supervised
-from p2pmods.errors import UserError
-from p2pmods.httpd.listening import CannotListen, listen, listener_url
-from p2pmods.httpd.server import shield
+from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.base.errors import UserError
+from p2pmods.base.httpd.listening import CannotListen, listen, listener_url
+from p2pmods.base.httpd.server import shield
 from p2pmods.node.open_files import MAX_HTTPS_CONNECTIONS
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
 
-    from p2pmods.api.access_log import AccessLog
-    from p2pmods.api.probes import Probes
+    from p2pmods.base.httpd.certificate import ServerCertificate
+    from p2pmods.base.httpd.server import Server
     from p2pmods.config.values import Address
-    from p2pmods.httpd.certificate import ServerCertificate
-    from p2pmods.httpd.server import Server
+    from p2pmods.node.api.access_log import AccessLog
+    from p2pmods.node.api.probes import Probes
     from p2pmods.node.docker_listener import DockerListener
 
 # New connections wait in the backlog while the server is full. Even if stalled clients fill both, the last one is

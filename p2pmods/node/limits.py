@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from p2pmods.api.limits import ApiLimits
-from p2pmods.bucket.limits import BucketLimits
-from p2pmods.buildcache.limits import BuildCacheLimits
-from p2pmods.fetch.limits import DeltaLimits, PolicyLimits, SearchLimits
-from p2pmods.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
-from p2pmods.maintenance.limits import MaintenanceLimits
+from p2pmods.builds.buildcache.limits import BuildCacheLimits
+from p2pmods.builds.projects.limits import ProjectLimits, SessionLimits
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.projects.limits import ProjectLimits, SessionLimits
+from p2pmods.node.api.limits import ApiLimits
+from p2pmods.proxy.fetch.limits import DeltaLimits, PolicyLimits, SearchLimits
+from p2pmods.proxy.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
+from p2pmods.proxy.maintenance.limits import MaintenanceLimits
+from p2pmods.sources.bucket.limits import BucketLimits
+from p2pmods.sources.sumdb_client.limits import SumdbLimits
+from p2pmods.sources.upstream.limits import UpstreamLimits
+from p2pmods.sources.upstream.vcs.client import VcsLimits
 from p2pmods.store.limits import StoreLimits
-from p2pmods.sumdb_client.limits import SumdbLimits
-from p2pmods.upstream.limits import UpstreamLimits
-from p2pmods.upstream.vcs.client import VcsLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

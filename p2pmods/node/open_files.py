@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from p2pmods.httpd.parser import ServerLimits
+from p2pmods.base.httpd.parser import ServerLimits
 
 # The highest limit to request. More is useless, and some child processes close every possible descriptor in turn.
 MAX_OPEN_FILES: Final = 65_536

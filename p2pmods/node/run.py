@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.concurrency.supervision import open_tasks, supervised
-from p2pmods.httpd.listening import accept_from, adopt, listen, listener_url
-from p2pmods.httpd.server import shield
+from p2pmods.base.concurrency.supervision import open_tasks, supervised
+from p2pmods.base.httpd.listening import accept_from, adopt, listen, listener_url
+from p2pmods.base.httpd.server import shield
 from p2pmods.node.assembly import build_node, serve
 from p2pmods.node.build_core import NodeContext
 from p2pmods.node.limits import NodeLimits
+from p2pmods.sources.upstream.net.dial import use_resolver_threads
 from p2pmods.store.store import Store
-from p2pmods.upstream.net.dial import use_resolver_threads
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncIterator, Mapping, Sequence
 
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.node.handle import Node
 

@@ -8,24 +8,24 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
-from p2pmods.control.get_and_check import is_now_cached
-from p2pmods.control.health import attention, find_problems, open_to, settings_report
-from p2pmods.control.verdict import go_report, verdict
-from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.mesh.report import peer_summary
+from p2pmods.node.control.get_and_check import is_now_cached
+from p2pmods.node.control.health import attention, find_problems, open_to, settings_report
+from p2pmods.node.control.verdict import go_report, verdict
 from p2pmods.node.health import health_report
+from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 
 if TYPE_CHECKING:
-    from p2pmods.control.store_commands import StoreCommands
+    from p2pmods.base.reports.status import StatusReport
+    from p2pmods.builds.projects.go_sessions import GoSessions
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sharing import SharingParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.node.control.store_commands import StoreCommands
     from p2pmods.node.docker_listener import DockerListener
-    from p2pmods.projects.go_sessions import GoSessions
-    from p2pmods.reports.status import StatusReport
 
 
 @dataclass

@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.backoff import Backoff, Restarts, Retry
-from p2pmods.concurrency.supervision import OnceTaskStatus, error_boundary
+from p2pmods.base.concurrency.backoff import Backoff, Restarts, Retry
+from p2pmods.base.concurrency.supervision import OnceTaskStatus, error_boundary
+from p2pmods.base.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError, problem_of
+from p2pmods.base.problems import Code, Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.joined_swarms import Memberships, read_memberships
-from p2pmods.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError, problem_of
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.upload_policy import UploadRateLimiter
-from p2pmods.problems import Code, Problem
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
     FAILING,
@@ -34,7 +35,6 @@ from p2pmods.protocol.identity.key import SEED_SIZE, format_key, parse_key
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from p2pmods.store.datadir.identity_file import replace
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -43,16 +43,16 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config import Config, SwarmSetting
-    from p2pmods.gomod.module import FileKey
-    from p2pmods.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.sharing.shared_files import SharedFiles
+    from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.proxy.sharing.shared_files import SharedFiles
+    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store
-    from p2pmods.sumdb_client.interface import SumdbClient
-    from p2pmods.upstream.goproxy_list import Upstream
 
 PROCESS_START: Final = time.monotonic()  # The approximate time at which the process started, on the monotonic clock.
 CUSTOM_SUMDB: Final = "the public swarm does not support a custom checksum database"

@@ -18,8 +18,12 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import supervised
-from p2pmods.concurrency.ticks import next_tick
+from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.problems import HINT
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import BrokenFile, DamagedFile
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
@@ -29,14 +33,13 @@ from p2pmods.config.joined_swarms import (
     read_memberships,
 )
 from p2pmods.config.machine_labels import read_names
+from p2pmods.config.policy.rules import Rules
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_document import with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, SwarmSetting
-from p2pmods.control.mesh_commands import MeshCommands
-from p2pmods.errors import UserError, printable
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_local_addresses
@@ -45,7 +48,11 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.membership.machine_names import own_name
 from p2pmods.mesh.report import swarm_report
 from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.team.administered_teams import AdministeredTeams
+from p2pmods.mesh.team.rotation import ROTATED_REASON, Rotation
+from p2pmods.mesh.team.secret_rotation import announce_leaving
 from p2pmods.mesh.upload_policy import UploadPolicy
+from p2pmods.node.control.mesh_commands import MeshCommands
 from p2pmods.node.swarm_runner import (
     CUSTOM_SUMDB,
     SwarmRunner,
@@ -53,37 +60,30 @@ from p2pmods.node.swarm_runner import (
     mesh_problem,
     swarm_identity,
 )
-from p2pmods.policy.rules import Rules
-from p2pmods.problems import HINT
 from p2pmods.store.datadir.fs import make_directories, remove_tree
 from p2pmods.store.datadir.identity_file import saved_node_id
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.state_files import BrokenFile, DamagedFile
-from p2pmods.team.administered_teams import AdministeredTeams
-from p2pmods.team.rotation import ROTATED_REASON, Rotation
-from p2pmods.team.secret_rotation import announce_leaving
 
 if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.base.reports.mesh import SwarmReport
+    from p2pmods.base.reports.rotation import RotationReport
+    from p2pmods.base.reports.team import TeamReport
+    from p2pmods.builds.replication.seed_queue import SeedQueue
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.rule_reloading import LiveRules
     from p2pmods.config.team_document import SavedDocument
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.mesh.team.administration import Administration
+    from p2pmods.mesh.team.report import TeamView
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
-    from p2pmods.replication.seed_queue import SeedQueue
-    from p2pmods.reports.mesh import SwarmReport
-    from p2pmods.reports.rotation import RotationReport
-    from p2pmods.reports.team import TeamReport
-    from p2pmods.sumdb_client.peer_source import PeerSumdbSource
-    from p2pmods.team.administration import Administration
-    from p2pmods.team.report import TeamView
+    from p2pmods.sources.sumdb_client.peer_source import PeerSumdbSource
 
 # The subdirectory of the data directory that contains one directory for each team.
 SWARMS_DIRECTORY: Final = "swarms"
@@ -231,7 +231,7 @@ class Swarms:
         return saved_node_id(self._config.data) or "" if self._parts is None else self._parts.key.node_id
 
     def _view(self, team: PrivateSwarm, names: Mapping[str, str]) -> TeamView:
-        from p2pmods.team.report import TeamView
+        from p2pmods.mesh.team.report import TeamView
 
         parts = self._administered.documents.get(team.name), self._administered.syncs.get(team.name)
         return TeamView(
@@ -376,7 +376,7 @@ class Swarms:
         mesh = self._running_mesh(swarm)
         return () if mesh is None else _endpoints_in(swarm, mesh.local_addresses)
 
-    # Secret rotation. See `Teams` in `p2pmods.team.rotation` for the methods that it calls.
+    # Secret rotation. See `Teams` in `p2pmods.mesh.team.rotation` for the methods that it calls.
 
     async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
         """See `Rotation.rotate`, or `Administration.remove` for a team with an administrator."""
@@ -386,7 +386,7 @@ class Swarms:
 
     def administration(self, name: str) -> Administration:
         """Return the edits to the document of the team `name`. Raises UserError."""
-        from p2pmods.team.administration import Administration
+        from p2pmods.mesh.team.administration import Administration
 
         team = self.team(name)
         if team is None or (mesh := self._running_mesh(team.setting)) is None:

@@ -11,7 +11,7 @@ delegates to these modules, which share state through `core.py`:
 - `savings.py` counts the downloads that peers and the cache have replaced.
 
 `datadir/` manages the data directory itself, `index/` the index and the audit log, and `files/` the other kinds of
-files.
+files. `trust/` has the rules for which files may be stored.
 
 In this package, to *verify* a file is to check its format and compute or compare its hashes locally. A file that also
 matches the checksum database *has a proof*, and is called `proven` in the code. A *mark* is a record that a version

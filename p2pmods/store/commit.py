@@ -23,19 +23,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import HashMismatch, StoreError
-from p2pmods.gomod.module import FileKind
-from p2pmods.gomod.paths import is_toolchain
+from p2pmods.base.errors import HashMismatch, StoreError
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.store.corruption_checks import FileVerifier, stored_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.quarantine import hash_file, link_or_copy
 from p2pmods.store.files.temp import TempFile
+from p2pmods.store.trust.evidence import Evidence, SourceKind, SumdbProof
 from p2pmods.store.types import StoredFile, evidence_strength
-from p2pmods.trust.evidence import Evidence, SourceKind, SumdbProof
 
 if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
-    from p2pmods.trust.file_verification import VerifiedFile
+    from p2pmods.store.trust.file_verification import VerifiedFile
 
 MAX_EVIDENCE: Final = 16  # evidence items stored per file
 

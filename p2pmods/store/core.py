@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import StoreError, problem_of
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import StoreError, problem_of
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.file_proxy import FileProxy
@@ -23,13 +23,13 @@ from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
 from p2pmods.store.index.marks_refusals_alarms import SavedMarks, SideTables
 from p2pmods.store.index.version_lists import UpstreamLists
-from p2pmods.trust.manifest import ANY_SIGNER
+from p2pmods.store.trust.manifest import ANY_SIGNER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from p2pmods.policy.marks import Mark
+    from p2pmods.config.policy.marks import Mark
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.limits import StoreLimits
     from p2pmods.store.types import StoredFile

@@ -14,19 +14,18 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.supervision import error_boundary, stop_if_cancelled
-from p2pmods.errors import MalformedData, StoreError, ZipRefused
-from p2pmods.gomod.info import MAX_INFO
-from p2pmods.gomod.modfile import MAX_GO_MOD
-from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.gomod.paths import is_toolchain
+from p2pmods.base.concurrency.supervision import error_boundary, stop_if_cancelled
+from p2pmods.base.errors import MalformedData, StoreError, ZipRefused
+from p2pmods.go.gomod.info import MAX_INFO
+from p2pmods.go.gomod.modfile import MAX_GO_MOD
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.file_proxy import synthesized_info, synthesized_row
 from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.index.recovery import placeholder_row, walk
-from p2pmods.store.types import StoredFile
-from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.file_verification import (
+from p2pmods.store.trust.evidence import Source, SourceKind
+from p2pmods.store.trust.file_verification import (
     CheckedFile,
     NeedsProof,
     VerifiedFile,
@@ -35,6 +34,7 @@ from p2pmods.trust.file_verification import (
     check_mod,
     check_zip,
 )
+from p2pmods.store.types import StoredFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

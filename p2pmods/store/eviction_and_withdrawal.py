@@ -17,9 +17,9 @@ from dataclasses import replace
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import StoreError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import Mark, MarkState
+from p2pmods.base.errors import StoreError
+from p2pmods.config.policy.marks import Mark, MarkState
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable, Mapping
 
     from p2pmods.store.core import StoreCore
-    from p2pmods.trust.file_verification import VerifiedFile
+    from p2pmods.store.trust.file_verification import VerifiedFile
 
 
 HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction starts

@@ -14,7 +14,7 @@ from dataclasses import replace
 from shutil import disk_usage
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.concurrency.request_context import current_context, using_context
+from p2pmods.base.concurrency.request_context import current_context, using_context
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

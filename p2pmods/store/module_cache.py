@@ -15,18 +15,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.concurrency.supervision import log_internal_error
-from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.modfile import MAX_GO_MOD
-from p2pmods.gomod.module import FileKey, FileKind, escape_path
-from p2pmods.gomod.version_list import sort_versions
+from p2pmods.base.concurrency.supervision import log_internal_error
+from p2pmods.base.errors import InvalidPath, MalformedData, ZipRefused
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.modfile import MAX_GO_MOD
+from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
+from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import VERSIONS_DIR, parse_names
 from p2pmods.store.index.recovery import walk
+from p2pmods.store.trust.evidence import Evidence, FromModuleCache, Source, SourceKind
 from p2pmods.store.types import CachedVersion, StoredFile
-from p2pmods.trust.evidence import Evidence, FromModuleCache, Source, SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

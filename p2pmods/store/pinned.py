@@ -15,23 +15,23 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData, StoreError, ZipRefused, detached
-from p2pmods.gomod.h1 import h1_digest
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import MalformedData, StoreError, ZipRefused, detached
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.free_space import low_space_message
+from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.types import StoredFile
-from p2pmods.trust.evidence import Pin, Source, SourceKind
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.index.marks_refusals_alarms import SideTables
-    from p2pmods.trust.file_verification import CheckedFile, VerifiedFile
+    from p2pmods.store.trust.file_verification import CheckedFile, VerifiedFile
 
 _MAX_CACHED_CHECKS: Final = 20_000  # files whose check results are cached
 _LOCK_STRIPES: Final = 16  # number of locks that file paths are hashed onto

@@ -9,15 +9,15 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import FileKind
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import FileTraffic
-from p2pmods.trust.evidence import SourceKind
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.store.index.counters import TrafficCounters
-    from p2pmods.trust.evidence import Delta
+    from p2pmods.store.trust.evidence import Delta
 
 MAX_UNDELIVERED: Final = 20_000  # files from `p2pmods get` that are remembered until a build requests them
 MAX_COUNTED_DELTAS: Final = 1_000  # delta downloads that are remembered, so that clients that share one count once

@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import Mark, MarkState
+from p2pmods.base.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.policy.marks import Mark, MarkState
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.commit import Committer, Content
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
@@ -40,6 +41,8 @@ from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.savings import DailySavings, Savings
+from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.store.trust.file_verification import admit
 from p2pmods.store.types import (
     Alarm,
     CachedVersion,
@@ -51,20 +54,17 @@ from p2pmods.store.types import (
     Usage,
     evidence_strength,
 )
-from p2pmods.trust.evidence import SourceKind
-from p2pmods.trust.file_verification import admit
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.policy.rules import Rules
+    from p2pmods.config.policy.rules import Rules
     from p2pmods.store.datadir.lifecycle import Lock
     from p2pmods.store.limits import StoreLimits
-    from p2pmods.trust.evidence import Evidence, Source
-    from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile
-    from p2pmods.trust.manifest import Signers
+    from p2pmods.store.trust.evidence import Evidence, Source
+    from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile
+    from p2pmods.store.trust.manifest import Signers
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 

@@ -9,9 +9,9 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
-from p2pmods.trust.evidence import (
+from p2pmods.store.trust.evidence import (
     STRONGEST_FIRST,
     Evidence,
     Signed,
@@ -23,12 +23,12 @@ from p2pmods.trust.evidence import (
     source_from_json,
     source_to_json,
 )
-from p2pmods.trust.manifest import ANY_SIGNER, Signers
+from p2pmods.store.trust.manifest import ANY_SIGNER, Signers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-    from p2pmods.reports.modules import FileFacts
+    from p2pmods.base.reports.modules import FileFacts
     from p2pmods.store.datadir.layout import Layout
 
 

@@ -6,12 +6,12 @@ import base64
 import hashlib
 from typing import TYPE_CHECKING
 
-from p2pmods.errors import MalformedData
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.sumdb.note import Signer, make_signer
-from p2pmods.sumdb.records import Record, format_lookup, lookup_path
-from p2pmods.sumdb.tiles import Tile, parse_tile_path, width_in
-from p2pmods.sumdb.tlog import EMPTY_ROOT, HASH_SIZE, Tree, format_tree, node_hash
+from p2pmods.base.errors import MalformedData
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.sumdb.note import Signer, make_signer
+from p2pmods.go.sumdb.records import Record, format_lookup, lookup_path
+from p2pmods.go.sumdb.tiles import Tile, parse_tile_path, width_in
+from p2pmods.go.sumdb.tlog import EMPTY_ROOT, HASH_SIZE, Tree, format_tree, node_hash
 
 if TYPE_CHECKING:
     from collections.abc import Callable

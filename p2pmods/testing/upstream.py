@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.gomod.info import Info, format_info
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.gomod.version_list import format_list, latest
+from p2pmods.go.gomod.info import Info, format_info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.version_list import format_list, latest
 from p2pmods.testing.upstream_faults import Exchange, FakeRequest, FakeResponse, Fault, send, text_response
 
 if TYPE_CHECKING:

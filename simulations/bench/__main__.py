@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.errors import P2pmodsError
+from p2pmods.base.errors import P2pmodsError
 from simulations.bench.bucket import bucket_rows
 from simulations.bench.children import BenchFailed
 from simulations.bench.downloads import cold_rows, cold_run, warm_rows

@@ -11,7 +11,7 @@ import time
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
-from p2pmods.errors import printable
+from p2pmods.base.errors import printable
 from simulations.bench.process_usage import ProcessUsage, read_usage
 
 if TYPE_CHECKING:

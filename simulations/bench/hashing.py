@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.inflate import EXACT, FAST
-from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.go.gomod.inflate import EXACT, FAST
+from p2pmods.go.gomod.zipcheck import check_module_zip
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.downloads import full_store
 from simulations.bench.table import Row, Target
@@ -15,7 +15,7 @@ from simulations.bench.workspace import ROOT, Workspace
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.gomod.inflate import Inflater
+    from p2pmods.go.gomod.inflate import Inflater
 
 HASH_TIMEOUT: Final = 600.0
 

@@ -12,15 +12,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir import lifecycle as preparing
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
+from p2pmods.store.trust.evidence import Source, SourceKind, SumdbProof
 from p2pmods.store.types import StoredFile
 from p2pmods.testing.sumdb import ForkableLog
-from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.event_loop_pauses import longest_pause
 from simulations.bench.nodes import running_node

@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.httpd.listening import listen
-from p2pmods.logs import configure_logs
+from p2pmods.base.httpd.listening import listen
+from p2pmods.base.logs import configure_logs
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.links.tls_sockets import tls_contexts

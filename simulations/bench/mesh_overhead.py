@@ -11,7 +11,7 @@ from statistics import median
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed
 from simulations.bench.downloads import full_store
 from simulations.bench.graphs import download
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from simulations.bench.graphs import BuiltInUpstream, Graph
     from simulations.bench.workspace import Workspace
 

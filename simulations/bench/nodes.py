@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
+    from p2pmods.base.reports.mesh import PeerReport
+    from p2pmods.base.reports.status import StatusReport
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.reports.mesh import PeerReport
-    from p2pmods.reports.status import StatusReport
     from simulations.bench.process_usage import ProcessUsage
 
 NODE_TIMEOUT: Final = 3600.0  # Seconds.

@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import P2pmodsError
+from p2pmods.base.errors import P2pmodsError
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.graphs import download
 from simulations.bench.nodes import POLL_INTERVAL, running_node

@@ -14,7 +14,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlsplit
 
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.downloads import full_store
 from simulations.bench.nodes import BenchNode, running_node
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from simulations.bench.process_usage import ProcessUsage
 
 _Results = list[dict[str, float]]

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.graphs import Graph
 from simulations.bench.remote_upstream import TOOLS, cached_mirror, certificate

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb.tiles import right_edge
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.sumdb.records import lookup_path
+from p2pmods.go.sumdb.tiles import right_edge
 from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from simulations.bench.children import BenchFailed
 from simulations.bench.graphs import Graph, fetch_graph

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gocmd.run_go import find_go, read_go_env
+from p2pmods.go.gocmd.run_go import find_go, read_go_env
 from simulations.bench.children import BenchFailed, Child, split_cores
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from p2pmods.gocmd.run_go import find_go
+from p2pmods.go.gocmd.run_go import find_go
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import DEFAULT_CACHE

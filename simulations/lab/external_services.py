@@ -21,7 +21,7 @@ from simulations.lab.netns import UPSTREAM
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from simulations.lab.machines import Machine
     from simulations.lab.netns import Lab
 

@@ -7,8 +7,8 @@ import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.gomod.h1 import parse_go_sum
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.h1 import parse_go_sum
+from p2pmods.go.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed
 from simulations.lab.fault_scenario import open_scene
 from simulations.lab.faults import LABELS, UNDISTURBED, Outcome

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.swarm import Swarm

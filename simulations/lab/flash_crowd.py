@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.gomod.gosumdb import PUBLIC_NAME
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from simulations.lab.machines import (
     API_PORT,
     SECRET,

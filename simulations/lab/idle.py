@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.build_cache_switch import enable
 from p2pmods.config.joined_swarms import Memberships
-from p2pmods.gomod.gosumdb import PUBLIC_NAME
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT
 from simulations.lab.flash_crowd import LOCAL_URL, common_flags

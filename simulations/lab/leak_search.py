@@ -7,13 +7,13 @@ import mmap
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from p2pmods.gomod.module import escape_path
+from p2pmods.go.gomod.module import escape_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.protocol.identity.swarm import Swarm
 
 _PHASES: Final = 3  # In base64, a text can start at any of the three positions in a group of bytes.

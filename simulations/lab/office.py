@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT
 from simulations.lab.external_services import CODE_HOST, code_host_names, download_directly, running_external_services

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import python

@@ -10,7 +10,7 @@ import os
 from typing import Final
 
 from p2pmods.cli.main import main
-from p2pmods.gomod import gosumdb
+from p2pmods.go.gomod import gosumdb
 
 PUBLIC_VARIABLE: Final = "LAB_PUBLIC"
 

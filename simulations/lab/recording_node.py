@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from p2pmods.cli.main import main
-from p2pmods.gocmd import run_go
+from p2pmods.go.gocmd import run_go
 from p2pmods.mesh.links import pool, tls_sockets
 from p2pmods.mesh.links.tls_sockets import tls_contexts
 from p2pmods.protocol.membership import shared_state

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from http.client import HTTPSConnection
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.bench.children import BenchFailed
 from simulations.bench.minio import NAME, SECRET_KEY, running_minio

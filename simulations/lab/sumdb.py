@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.sumdb import ForkableLog
 
 NAME: Final = "sum.lab.example"

@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import python
 from simulations.lab.external_services import CODE_HOST, code_host_names, running_external_services

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb.tiles import FULL, Tile
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.sumdb.records import lookup_path
+from p2pmods.go.sumdb.tiles import FULL, Tile
 from simulations.bench.upstream import Publisher, go_mod, small_modules
 from simulations.lab.machines import Project
 

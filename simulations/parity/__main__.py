@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.errors import printable
+from p2pmods.base.errors import printable
 from simulations.bench.children import BenchFailed
 from simulations.parity.cases import SECTIONS
 from simulations.parity.modes import ALONE, MODES, Mode, ParityCase, Result, try_case

@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.upstream_faults import gzipped, only_if, pause, redirects, status
 from simulations.bench.upstream import delayed
 from simulations.bench.workspace import ROOT
@@ -25,7 +25,7 @@ GET: Final = f"go get example.org/greet@v1.0.0{_SHOW}"
 NEWEST: Final = f"go get example.org/greet{_SHOW}"
 SPARE: Final = f"go get example.org/spare{_SHOW}"
 _LOGIN: Final = b64encode(b"me:secret").decode()
-_ZIPS: Final = sorted((ROOT / "tests" / "gomod" / "zipcorpus" / "tools").glob("*.zip"))
+_ZIPS: Final = sorted((ROOT / "tests" / "go" / "gomod" / "zipcorpus" / "tools").glob("*.zip"))
 
 
 def fails(part: str, fault: Fault, times: float = float("inf")) -> Step:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import HAS_SUMDB, PROXY, UPLOADS, Capabilities
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits

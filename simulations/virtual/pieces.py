@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from p2pmods.errors import MalformedData, PeerError
+from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.mesh.transfer.incoming_files import START_TIMEOUT
 from p2pmods.protocol.identity.key import public_bytes, public_key_from_id
 from p2pmods.protocol.transfer.download import PieceDownloadSession

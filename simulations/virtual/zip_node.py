@@ -7,7 +7,7 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from p2pmods.errors import HashMismatch
+from p2pmods.base.errors import HashMismatch
 from p2pmods.protocol.directory.claimant import CancelTransfers, ClaimAction, FetchFrom, GoUpstream, StreamFromFetcher
 from p2pmods.protocol.directory.messages import (
     PIECE_THRESHOLD,

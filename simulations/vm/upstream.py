@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.zipcheck import check_module_zip
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream

@@ -11,7 +11,7 @@ import pytest
 
 from p2pmods.cli import listen_port
 from p2pmods.cli.service import lingering
-from p2pmods.gocmd.run_go import find_go
+from p2pmods.go.gocmd.run_go import find_go
 from tests.scripts import script
 
 ROOT = Path(__file__).parents[2]

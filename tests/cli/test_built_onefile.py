@@ -76,7 +76,7 @@ def test_binary_unpacks_no_source_files_or_bytecode_of_the_package(run: Callable
     """The modules are in the binary's archive, and every unpacked file slows down each start."""
     listing = run("run", "--no-mesh", "--offline", "--", shutil.which("find"), str(tmp_path / "tmp"), "-type", "f")
     unpacked = set(re.findall(r"/_MEI[^/]*/(p2pmods/.*)", listing))
-    dashboard = {str(file.relative_to(ROOT)) for file in ROOT.glob("p2pmods/api/static/*")}
+    dashboard = {str(file.relative_to(ROOT)) for file in ROOT.glob("p2pmods/node/api/static/*")}
     assert unpacked == dashboard | {"p2pmods/VERSION"}
 
 

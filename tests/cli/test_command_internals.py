@@ -19,6 +19,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pmods.base.errors import UsageError, UserError
+from p2pmods.builds.projects.required_files import find_required_files
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command
@@ -27,13 +29,11 @@ from p2pmods.cli.commands.run import _project
 from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
 from p2pmods.config.data_directory import NODE_FILE
-from p2pmods.errors import UsageError, UserError
-from p2pmods.gocmd.arguments import GoCommand
-from p2pmods.gocmd.project import find_go_files, read_sums
-from p2pmods.gocmd.toolchain_selection import LocalGo, needed_toolchain, toolchain_module
-from p2pmods.gomod.modfile import parse_go_mod
-from p2pmods.gomod.module import FileKind
-from p2pmods.projects.required_files import find_required_files
+from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.go.gocmd.project import find_go_files, read_sums
+from p2pmods.go.gocmd.toolchain_selection import LocalGo, needed_toolchain, toolchain_module
+from p2pmods.go.gomod.modfile import parse_go_mod
+from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
 from p2pmods.store.limits import StoreLimits

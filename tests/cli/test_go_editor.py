@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.go import editor, environment_probe, goprivate
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, parse_invite
-from p2pmods.errors import UserError
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import World
 from tests.config.teams import write_joined_swarms

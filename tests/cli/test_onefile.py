@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.system.onefile import STALE_UNPACKED_AGE, lock_unpacked_directory, reset_child_environment
 from p2pmods.cli.client import node_lease
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _environment, node_command
 from p2pmods.cli.service.managers import node_arguments
-from p2pmods.system.onefile import STALE_UNPACKED_AGE, lock_unpacked_directory, reset_child_environment
 from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:

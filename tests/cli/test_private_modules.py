@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from simulations.virtual.git_repos import GitHost
 from tests.cli.world import GREET, World, read_until
 from tests.scripts import require_git

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.system import accounts
+from p2pmods.base.system.accounts import Account
 from p2pmods.cli import listen_port
 from p2pmods.cli.listen_port import Caller
 from p2pmods.cli.service.settings import ServiceSettings, write_settings
@@ -16,8 +18,6 @@ from p2pmods.config.load import load_config
 from p2pmods.config.off_record import OffRecord, write_off_record
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.sources import default_data
-from p2pmods.system import accounts
-from p2pmods.system.accounts import Account
 
 if TYPE_CHECKING:
     from pathlib import Path

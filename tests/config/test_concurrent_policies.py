@@ -12,13 +12,13 @@ import pytest
 
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.policy.rules import Rules
 from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path, read_document
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_policy import parse_policy, strictest_text
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.policy.rules import Rules
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from pathlib import Path

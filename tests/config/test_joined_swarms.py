@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from p2pmods.base.errors import UserError
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import (
     INVALID_INVITE_MESSAGE,
@@ -30,8 +31,7 @@ from p2pmods.config.joined_swarms import (
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH
 from p2pmods.config.values import Address, SwarmSetting
-from p2pmods.errors import UserError
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error
 from tests.config.teams import write_joined_swarms
 

@@ -10,14 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pmods.base.errors import UsageError, UserError
 from p2pmods.config import Address, Config, load_config
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.settings import BY_KEY, SETTINGS
 from p2pmods.config.setup_record import SetupRecord, read_setup_record, write_setup_record
 from p2pmods.config.sources import RawValue, parse_raw_value
 from p2pmods.config.values import DiskLimit, UploadLimit
-from p2pmods.errors import UsageError, UserError
-from p2pmods.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.settings import GoSettings
 from tests.cli.runner import is_one_error
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def config_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     home.mkdir()
     monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: home / "config.toml")
     monkeypatch.setattr("p2pmods.config.sources.default_data", lambda: tmp_path / "data")
-    monkeypatch.setattr("p2pmods.gocmd.settings.passwd_home", lambda: None)
+    monkeypatch.setattr("p2pmods.go.gocmd.settings.passwd_home", lambda: None)
     return home
 
 

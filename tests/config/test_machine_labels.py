@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pmods.base.errors import UsageError, UserError
 from p2pmods.config.load import load_config
 from p2pmods.config.machine_labels import (
     FILE_NAME,
@@ -18,7 +19,6 @@ from p2pmods.config.machine_labels import (
     read_names,
     with_names,
 )
-from p2pmods.errors import UsageError, UserError
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,7 +12,7 @@ from p2pmods.config.pattern_normalization import (
     parse_go_patterns,
     parse_user_patterns,
 )
-from p2pmods.gomod.patterns import can_match
+from p2pmods.go.gomod.patterns import can_match
 
 SECRET = "git.corp.example/team/secret"
 

@@ -9,16 +9,16 @@ import random
 
 import pytest
 
+from p2pmods.base.errors import UsageError
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
 from p2pmods.config.private_lists import PrivateLists, lists_from_go_env
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.errors import UsageError
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.patterns import Patterns
-from tests.gocmd.test_settings import Clock
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.patterns import Patterns
+from tests.go.gocmd.test_settings import Clock
 
 PATH = "git.corp.example/team/secret"
 CORP = PrivateLists(*[Patterns("git.corp.example")] * 3)

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from p2pmods.base.errors import UsageError
 from p2pmods.config import load_config
-from p2pmods.errors import UsageError
-from p2pmods.gomod import patterns
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.policy.rules import Rules, parse_rules
+from p2pmods.config.policy.rules import Rules, parse_rules
+from p2pmods.go.gomod import patterns
+from p2pmods.go.gomod.module import ModuleVersion
 
 if TYPE_CHECKING:
     from pathlib import Path

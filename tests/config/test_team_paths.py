@@ -8,7 +8,7 @@ from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, parse_team_patterns, team_patterns_from_goprivate
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns
 
 
 def swarm(name: str, patterns: str) -> PrivateSwarm:

@@ -13,11 +13,11 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.errors import NotFound, Unavailable
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.sumdb.records import lookup_path
-from tests.sumdb.reference import GoClient
-from tests.sumdb_client.world import ask, open_node, read_file
+from p2pmods.base.errors import NotFound, Unavailable
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.sumdb.records import lookup_path
+from tests.go.sumdb.reference import GoClient
+from tests.sources.sumdb_client.world import ask, open_node, read_file
 
 if TYPE_CHECKING:
     from pathlib import Path

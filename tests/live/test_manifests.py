@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from p2pmods.protocol.identity.key import node_id
-from tests.trust.test_manifest import ANN, BOB, SIGNED, TEXT
+from tests.store.trust.test_manifest import ANN, BOB, SIGNED, TEXT
 
 pytestmark = [pytest.mark.live, pytest.mark.go]
 
-GONOTE = Path(__file__).parents[1] / "trust" / "gonote"
+GONOTE = Path(__file__).parents[1] / "store" / "trust" / "gonote"
 
 
 def open_with_go(note: bytes, *nodes: str) -> subprocess.CompletedProcess[bytes]:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.gomod.inflate import EXACT, FAST
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.go.gomod.inflate import EXACT, FAST
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.zipcheck import check_module_zip
 
 pytestmark = [pytest.mark.live, pytest.mark.go]
 

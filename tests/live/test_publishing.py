@@ -10,11 +10,11 @@ import pytest
 
 from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
-from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.go.gomod.zipcheck import check_module_zip
 
 pytestmark = [pytest.mark.live, pytest.mark.go]
 
-GOZIP = Path(__file__).parents[1] / "gomod" / "gozip"
+GOZIP = Path(__file__).parents[1] / "go" / "gomod" / "gozip"
 FILES = {
     "lib.go": "package lib\n",
     ".env": "A=1\n",

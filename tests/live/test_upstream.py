@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.upstream.goproxy_list import Upstream
-from p2pmods.upstream.limits import UpstreamLimits
-from p2pmods.upstream.net.circuit_breaker import HostReachability
-from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.sink import BytesSink
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.sources.upstream.goproxy_list import Upstream
+from p2pmods.sources.upstream.limits import UpstreamLimits
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.sink import BytesSink
 from tests.privacy import FixedPrivacy
-from tests.upstream.world import accept_any
+from tests.sources.upstream.world import accept_any
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -9,9 +9,9 @@ import trio
 
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
-from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.file_verification import ExpectedHash
-from p2pmods.upstream.sink import BytesSink
+from p2pmods.sources.upstream.sink import BytesSink
+from p2pmods.store.trust.evidence import SumdbProof
+from p2pmods.store.trust.file_verification import ExpectedHash
 from tests.privacy import FixedPrivacy
 
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
 
 SHORT_TIMEOUTS = pytest.mark.limits(  # a tenth of the usual timeouts

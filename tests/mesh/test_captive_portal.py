@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.fetch.limits import SearchLimits
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.protocol.directory.claimant import Claimant
+from p2pmods.proxy.fetch.limits import SearchLimits
+from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.limits import UpstreamLimits
 from tests.mesh.hostile_peer import versions_at
 from tests.polling import wait_until
 from tests.world import wait_met

@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from p2pmods.errors import StoreError
+from p2pmods.base.errors import StoreError
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.mesh import Mesh

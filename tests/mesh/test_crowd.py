@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from p2pmods.errors import PeerRefused
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import PeerRefused
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.messages import ForwardToHome, LeafAdvert, Lookup, Replicate

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.errors import PeerError
-from p2pmods.gomod.h1 import h1_digest
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.base.errors import PeerError
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.transfer.messages import pack_announcement

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.links.pool import Links
 from p2pmods.testing import upstream_faults as faults

@@ -8,12 +8,9 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.fetch.limits import SearchLimits
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.burst_detector import BurstDetector
-from p2pmods.ingest.prover import Prover
+from p2pmods.base.errors import PeerError, PeerRefused
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.limits import DirectoryLimits
@@ -61,12 +58,15 @@ from p2pmods.protocol.transfer.messages import (
     pack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, RecordBundle
+from p2pmods.proxy.fetch.limits import SearchLimits
+from p2pmods.proxy.ingest.burst_detector import BurstDetector
+from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
-from tests.fetch.test_prefetch import Command
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, never_responding, refusing, replying, sending, versions_at
 from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
+from tests.proxy.fetch.test_prefetch import Command
 from tests.world import SWARM, Client, zip_h1
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 import trio
 
+from p2pmods.base.errors import PeerRefused
 from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.errors import PeerRefused
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.directory.neighbor_queries import EXTRA_MANIFESTS_TIMEOUT
 from p2pmods.protocol.transfer.messages import GetManifest, ManifestReply
 from tests.mesh.test_private_swarms import join, wait_members

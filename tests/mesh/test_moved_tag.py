@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.testing import upstream_faults as faults
-from tests.fetch.test_upstream_block_check import let_a_day_pass
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.proxy.fetch.test_upstream_block_check import let_a_day_pass
 from tests.world import WIDGET, Client, Cluster, World, zip_h1
 
 if TYPE_CHECKING:
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
 
 MOVED = b"package lib // the tag was moved\n"
 

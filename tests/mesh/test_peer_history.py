@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory import metadata_and_lookups
 from p2pmods.mesh.directory.metadata_and_lookups import LastSeen, Sighting
 from p2pmods.mesh.transfer import byte_counts

@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 import trio
 
+from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.values import Address
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.gomod.h1 import h1_digest, hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.ingest.prover import Prover
+from p2pmods.go.gomod.h1 import h1_digest, hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.transfer.messages import ZIP, GetByHash
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.file_verification import ExpectedHash
+from p2pmods.proxy.ingest.prover import Prover
+from p2pmods.store.trust.evidence import SumdbProof
+from p2pmods.store.trust.file_verification import ExpectedHash
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until

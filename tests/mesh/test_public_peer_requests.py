@@ -9,11 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import PeerError, Refused, Unavailable
-from p2pmods.fetch.peers import metadata_for_peers
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.limits import PeerFetchLimits
-from p2pmods.maintenance.limits import MaintenanceLimits
+from p2pmods.base.errors import PeerError, Refused, Unavailable
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.relay import RelayJob
 from p2pmods.protocol.transfer.messages import (
     INFO,
@@ -26,10 +23,13 @@ from p2pmods.protocol.transfer.messages import (
     unpack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
-from p2pmods.sumdb_client.fork_detection import PeerHeadResult
+from p2pmods.proxy.fetch.peers import metadata_for_peers
+from p2pmods.proxy.ingest.limits import PeerFetchLimits
+from p2pmods.proxy.maintenance.limits import MaintenanceLimits
+from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
+from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing import upstream_faults as faults
-from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.sink import BytesSink
 from tests.mesh.hostile_peer import digest, sending, versions_at
 from tests.mesh.test_shared_files import body, get, refused
 from tests.polling import wait_until
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from p2pmods.trust.evidence import Source
+    from p2pmods.store.trust.evidence import Source
     from tests.mesh.hostile_setup import Scene
     from tests.world import World
 

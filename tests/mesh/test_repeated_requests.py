@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.errors import PeerRefused
-from p2pmods.gomod.h1 import h1_digest
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import PeerRefused
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import format_key, parse_key
 from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManifest, ManifestConflict, ManifestReply
-from p2pmods.sharing.conflict_reports import ACCEPT_RATE_PER_PEER
+from p2pmods.proxy.sharing.conflict_reports import ACCEPT_RATE_PER_PEER
 from p2pmods.store import pinned
-from p2pmods.trust.manifest import Manifest, sign_manifest
+from p2pmods.store.trust.manifest import Manifest, sign_manifest
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import fill_module_cache

@@ -11,10 +11,10 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.concurrency.singleflight import SharedWork
-from p2pmods.errors import PeerRefused, SumdbError
-from p2pmods.fetch.limits import SearchLimits
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.concurrency.singleflight import SharedWork
+from p2pmods.base.errors import PeerRefused, SumdbError
+from p2pmods.builds.replication.seed_queue import FOREIGN_NETWORK
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.piece_client import PieceClient
@@ -25,7 +25,7 @@ from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import SEED
 from p2pmods.protocol.transfer.messages import FileHead, GetFile
 from p2pmods.protocol.wire.events import Code
-from p2pmods.replication.seed_queue import FOREIGN_NETWORK
+from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.polling import wait_until
@@ -269,7 +269,9 @@ async def test_full_or_paused_seed_postpones_copies(
     elif reason == "in use":  # Above the high-water mark, with nothing that can be evicted.
         monkeypatch.setattr(queue._copier._disk_limiter, "is_stuck", True)
         monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 1000)
-        monkeypatch.setattr("p2pmods.maintenance.disk_limit.is_above_high_water", lambda held, limit: limit == 1000)
+        monkeypatch.setattr(
+            "p2pmods.proxy.maintenance.disk_limit.is_above_high_water", lambda held, limit: limit == 1000
+        )
     elif reason == "disk":
         monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
     else:

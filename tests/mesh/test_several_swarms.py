@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.errors import NO_SWARM
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.config.values import parse_peers
-from p2pmods.errors import NO_SWARM
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node import swarm_runner, swarms
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.testing import upstream_faults as faults

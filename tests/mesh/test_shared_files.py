@@ -8,9 +8,9 @@ import msgpack
 import pytest
 import trio
 
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.limits import PeerFetchLimits
+from p2pmods.base.errors import PeerError, PeerRefused
+from p2pmods.base.system.files import unlink
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
@@ -32,7 +32,7 @@ from p2pmods.protocol.transfer.messages import (
     unpack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, NotHeld
-from p2pmods.system.files import unlink
+from p2pmods.proxy.ingest.limits import PeerFetchLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, open_eve, versions_at
 from tests.polling import wait_until

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.store.trust.evidence import FromModuleCache, FromPeer, FromUpstream, Pin, Source, SourceKind, SumdbProof
 from p2pmods.store.types import StoredFile
-from p2pmods.trust.evidence import FromModuleCache, FromPeer, FromUpstream, Pin, Source, SourceKind, SumdbProof
 from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 

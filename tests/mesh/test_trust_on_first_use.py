@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
-from tests.api.test_publishing import put
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache
+from tests.node.api.test_publishing import put
 from tests.polling import wait_until
 from tests.world import zip_h1
 

@@ -12,11 +12,8 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.peers.client import PeerFetcher
-from p2pmods.gomod.info import Info
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.prover import Prover
+from p2pmods.go.gomod.info import Info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits
@@ -26,6 +23,9 @@ from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.membership.actions import Suspected
 from p2pmods.protocol.wire.mux import IDLE_PING_INTERVAL
+from p2pmods.proxy.fetch.limits import SearchLimits
+from p2pmods.proxy.fetch.peers.client import PeerFetcher
+from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.polling import wait_until
@@ -34,7 +34,7 @@ from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_met, 
 if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
-    from p2pmods.trust.file_verification import ExpectedHash
+    from p2pmods.store.trust.file_verification import ExpectedHash
 
 KINDS = ("info", "mod", "zip")
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.config.values import UploadLimit
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh import upload_policy
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.upload_policy import WIFI_RATE, battery_charge, suspend_reason, upload_rate

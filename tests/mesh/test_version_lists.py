@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.transfer.messages import Versions
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, Client, Cluster, World, wait_met, wait_offered

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
+from p2pmods.base.system import file_watch
 from p2pmods.config import load_config
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.rule_reloading import LiveRules
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.system import file_watch
+from p2pmods.go.gocmd.settings import GoSettings
 from tests.cli.runner import p2pmods_in_process
-from tests.fetch.test_rules import configure, deny
+from tests.proxy.fetch.test_rules import configure, deny
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,7 +13,7 @@ from p2pmods.node.health import CheckedClock
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.upstream.goproxy_list import UpstreamStatistics
+    from p2pmods.sources.upstream.goproxy_list import UpstreamStatistics
 
 YEAR = 31_557_600
 

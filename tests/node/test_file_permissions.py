@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.gomod.module import FileKind
+from p2pmods.go.gomod.module import FileKind
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:

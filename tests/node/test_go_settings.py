@@ -12,13 +12,13 @@ from p2pmods.config.load import load_private
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.gocmd import settings
-from p2pmods.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings
-from p2pmods.gomod.goproxy import format_goproxy
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gocmd import settings
+from p2pmods.go.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings
+from p2pmods.go.gomod.goproxy import format_goproxy
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from tests.gocmd.test_settings import Clock
+from tests.go.gocmd.test_settings import Clock
 from tests.polling import wait_until
 from tests.world import WIDGET
 

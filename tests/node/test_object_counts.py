@@ -10,19 +10,17 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from p2pmods.alarms.raising import UnprovenDeliveries
-from p2pmods.api.prefix_searches import PrefixSearches
-from p2pmods.api.routes import ListRoute
+from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.config.team_policy import parse_policy
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
-from p2pmods.projects.limits import SessionLimits
+from p2pmods.node.api.prefix_searches import PrefixSearches
+from p2pmods.node.api.routes import ListRoute
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.upstream.prefix_search import BURST_WINDOW, LIST, current_probe
-from p2pmods.upstream.vcs.errors import classify_error
-from tests.mesh.transfer.test_by_hash import command, go_sum
-from tests.polling import wait_until
-from tests.team.test_document_sync import (  # noqa: F401
+from p2pmods.proxy.alarms.raising import UnprovenDeliveries
+from p2pmods.sources.upstream.prefix_search import BURST_WINDOW, LIST, current_probe
+from p2pmods.sources.upstream.vcs.errors import classify_error
+from tests.mesh.team.test_document_sync import (  # noqa: F401
     DENY,
     act,
     create,
@@ -31,7 +29,9 @@ from tests.team.test_document_sync import (  # noqa: F401
     wait_for_slow_members,
     wait_whole,
 )
-from tests.team.test_secret_rotation import team_mesh
+from tests.mesh.team.test_secret_rotation import team_mesh
+from tests.mesh.transfer.test_by_hash import command, go_sum
+from tests.polling import wait_until
 from tests.world import WIDGET, open_cluster, quick_zip, wait_met
 
 ROUNDS = 4

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from p2pmods.httpd.parser import ServerLimits
+from p2pmods.base.httpd.parser import ServerLimits
 from p2pmods.node.open_files import FILES_PER_COMMIT, RESERVED_FILES, max_pending_commits, server_limits
 
 RAISE = """

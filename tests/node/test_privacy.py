@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from p2pmods.errors import Refused
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.base.errors import Refused
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from tests.polling import wait_until
 from tests.world import WIDGET, open_world
@@ -19,7 +19,7 @@ LISTS = {"private": "git.corp.example", "no_proxy": "git.corp.example", "no_sumd
 @pytest.fixture
 def environ(tmp_path, monkeypatch):
     """The environment of a system service, which has no `go` command to query."""
-    monkeypatch.setattr("p2pmods.gocmd.run_go._packaged_go", lambda: None)
+    monkeypatch.setattr("p2pmods.go.gocmd.run_go._packaged_go", lambda: None)
     return {"GOENV": str(tmp_path / "env"), "PATH": str(tmp_path / "empty")}
 
 

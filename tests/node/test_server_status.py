@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
+from p2pmods.base.httpd.listening import address, listen
 from p2pmods.cli.report.status_summary import summary_lines
-from p2pmods.control.health import attention, find_problems, open_to
-from p2pmods.httpd.listening import address, listen
-from tests.httpd.test_tls import issue
+from p2pmods.node.control.health import attention, find_problems, open_to
+from tests.base.httpd.test_tls import issue
 from tests.world import open_world
 
 

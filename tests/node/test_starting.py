@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.config import load_config
 from p2pmods.config.data_directory import NODE_FILE
-from p2pmods.node import run_node
+from p2pmods.node.run import run_node
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.errors import StoreError
+from p2pmods.base.errors import StoreError
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.store.samples import key, put

@@ -1,4 +1,4 @@
-"""Sample files for the store's tests, built through the real checks in `p2pmods.trust`."""
+"""Sample files for the store's tests, built through the real checks in `p2pmods.store.trust`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import io
 import zipfile
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
-from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_info, check_mod, check_zip
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.trust.evidence import Source, SourceKind, SumdbProof
+from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_info, check_mod, check_zip
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import StoreError
+from p2pmods.base.errors import StoreError
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.disks import patch_target

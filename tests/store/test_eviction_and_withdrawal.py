@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.errors import StoreChanged, StoreError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import StoreChanged, StoreError
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
-from p2pmods.trust.evidence import Source, SourceKind
+from p2pmods.store.trust.evidence import Source, SourceKind
 from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 from tests.store.test_store import audit, read
 

@@ -7,8 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.store.types import evidence_strength
-from p2pmods.trust.evidence import (
+from p2pmods.store.trust.evidence import (
     FromModuleCache,
     FromPeer,
     FromPublisher,
@@ -19,8 +18,9 @@ from p2pmods.trust.evidence import (
     SourceKind,
     SumdbProof,
 )
-from p2pmods.trust.file_verification import ExpectedHash, admit, check_mod
-from p2pmods.trust.manifest import Signers
+from p2pmods.store.trust.file_verification import ExpectedHash, admit, check_mod
+from p2pmods.store.trust.manifest import Signers
+from p2pmods.store.types import evidence_strength
 from tests.store.samples import key
 
 if TYPE_CHECKING:

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.errors import HashMismatch, StoreError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import HashMismatch, StoreError
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import commit
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.module_cache import ModuleCache
-from p2pmods.trust.evidence import FromModuleCache, Source, SourceKind
+from p2pmods.store.trust.evidence import FromModuleCache, Source, SourceKind
 from tests.store.samples import PROOF, WIDGET, content_of, key, put, verified
 
 if TYPE_CHECKING:

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
-from p2pmods.trust.evidence import Pin, Source, SourceKind
-from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_mod
+from p2pmods.store.trust.evidence import Pin, Source, SourceKind
+from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_mod
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import corruption_checks
 from p2pmods.store.datadir import fs
 from tests.store.samples import WIDGET, content_of, key, put, put_all

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import HashMismatch, StoreChanged, StoreError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import VersionRefused
+from p2pmods.base.errors import HashMismatch, StoreChanged, StoreError
+from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import corruption_checks
 from p2pmods.store.commit import MAX_EVIDENCE
 from p2pmods.store.datadir import fs
 from p2pmods.store.files import quarantine
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
-from p2pmods.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
+from p2pmods.store.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
 from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:

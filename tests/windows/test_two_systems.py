@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from tests.windows.two_systems import COMMAND_TIMEOUT, LINUX, WINDOWS, open_lan
 
 pytestmark = pytest.mark.wine

@@ -13,20 +13,20 @@ from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from p2pmods.base.errors import UserError, describe_error, printable_problem
+from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import with_retry_hint
 from p2pmods.config.data_directory import read_node_json
-from p2pmods.errors import UserError, describe_error, printable_problem
-from p2pmods.gomod.server_url import parse_url
-from p2pmods.problems import NO_SUCH_SESSION
+from p2pmods.go.gomod.server_url import parse_url
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.reports.modules import PublishReport
+    from p2pmods.base.reports.modules import PublishReport
 
 MAX_RESPONSE_SIZE: Final = 256 << 20  # Bytes. `check` needs far less for 100,000 modules.
 UPLOAD_BLOCK_SIZE: Final = 256 << 10  # Bytes of an upload that are sent at a time.

@@ -23,6 +23,9 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 import p2pmods
+from p2pmods.base.errors import UsageError, UserError, last_problem
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
@@ -31,10 +34,7 @@ from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import contains_secret
-from p2pmods.errors import UsageError, UserError, last_problem
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Choose where the commands of `control/commands.py` run: in the running node, or directly on its data directory."""
+"""Choose where the commands of `node/control/commands.py` run: in the running node, or on its data directory."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode, find_node
-from p2pmods.errors import UserError
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from p2pmods.problems import Code
+from p2pmods.base.problems import Code
 
 _MESH: Final = {
     "`mesh = false` is set": Code.TURNED_OFF,

@@ -8,9 +8,9 @@ from typing import Final
 
 import psutil
 
+from p2pmods.base.concurrency.subprocesses import EXITING_PROCESS_ERRORS
+from p2pmods.base.errors import printable
 from p2pmods.cli.client.control_api import http_request
-from p2pmods.concurrency.subprocesses import EXITING_PROCESS_ERRORS
-from p2pmods.errors import printable
 
 PROBE_TIMEOUT: Final = 1.0
 _WILDCARD_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound

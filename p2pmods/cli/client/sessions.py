@@ -11,23 +11,23 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.problems import Problem
 from p2pmods.cli.client.control_api import NodeRefused, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.terminal.output import with_retry_hint
-from p2pmods.errors import UserError, printable
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.problems import Problem
+from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from p2pmods.base.reports.sessions import ProgressReport, SessionReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.private_lists import PrivateLists
-    from p2pmods.gocmd.build_mode import BuildMode
-    from p2pmods.gocmd.project import Project
-    from p2pmods.gomod.h1 import GoSum
-    from p2pmods.gomod.module import FileKey
-    from p2pmods.reports.sessions import ProgressReport, SessionReport
+    from p2pmods.go.gocmd.build_mode import BuildMode
+    from p2pmods.go.gocmd.project import Project
+    from p2pmods.go.gomod.h1 import GoSum
+    from p2pmods.go.gomod.module import FileKey
 
 FILES_PER_REQUEST: Final = 5_000  # Files in one fetch request. The node accepts up to 100,000.
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import set_node_selector, suggest
+from p2pmods.base.system.files import other_owner
 from p2pmods.cli.terminal.output import warn
-from p2pmods.errors import UserError
 from p2pmods.store.limits import StoreLimits
-from p2pmods.suggested_commands import set_node_selector, suggest
-from p2pmods.system.files import other_owner
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -65,7 +65,7 @@ def load_service_settings(settings: ServiceSettings, flags: Mapping[str, object]
 
 def _load(flags: Mapping[str, object], environ: Mapping[str, str]) -> Config:
     from p2pmods.config.load import GO_KEYS, load_config
-    from p2pmods.gocmd.run_go import go_env_reader
+    from p2pmods.go.gocmd.run_go import go_env_reader
 
     return load_config(flags, environ, go_env_reader(GO_KEYS, environ))
 

@@ -1,4 +1,4 @@
-"""Run the commands of `control/commands.py` directly on the data directory when no node is running."""
+"""Run the commands of `node/control/commands.py` directly on the data directory when no node is running."""
 
 from __future__ import annotations
 
@@ -14,41 +14,41 @@ from urllib.parse import unquote
 
 import trio
 
+from p2pmods.base.concurrency.supervision import Tasks, open_tasks
+from p2pmods.base.errors import UserError, leaf_exceptions
+from p2pmods.base.system.state_files import BrokenFile
+from p2pmods.builds.projects.follower import Follower
+from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.registry import Projects
+from p2pmods.builds.projects.reports import ProjectReports
+from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.settings_and_store import load_settings, opened_store
 from p2pmods.cli.client.typed_client import TypedClient
-from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
+from p2pmods.config.policy.rules import Rules
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.team_document import read_documents, with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
-from p2pmods.control.store_commands import StoreCommands
-from p2pmods.errors import UserError, leaf_exceptions
-from p2pmods.fetch.cache_contents import LocalFiles
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.maintenance.disk_limit import limit_in_bytes
-from p2pmods.policy.rules import Rules
-from p2pmods.projects.follower import Follower
-from p2pmods.projects.limits import ProjectLimits
-from p2pmods.projects.registry import Projects
-from p2pmods.projects.reports import ProjectReports
-from p2pmods.projects.used_files import UsedFiles
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
+from p2pmods.node.control.store_commands import StoreCommands
+from p2pmods.proxy.fetch.cache_contents import LocalFiles
+from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.store.module_cache import ModuleCache
-from p2pmods.system.state_files import BrokenFile
-from p2pmods.trust.manifest import Signers
+from p2pmods.store.trust.manifest import Signers
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+    from p2pmods.base.reports.status import StatusReport
     from p2pmods.config import Config
-    from p2pmods.reports.status import StatusReport
+    from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store
-    from p2pmods.upstream.goproxy_list import Upstream
 
 
 @dataclass(frozen=True)
@@ -149,10 +149,10 @@ class _DirectoryState:
 
     def _open_upstream(self, config: Config) -> Upstream:
         """Return a client for the proxies in GOPROXY. The imports are late, because only `clean` needs them."""
-        from p2pmods.upstream.goproxy_list import Upstream
-        from p2pmods.upstream.limits import UpstreamLimits
-        from p2pmods.upstream.net.circuit_breaker import HostReachability
-        from p2pmods.upstream.proxy.client import ProxyClient
+        from p2pmods.sources.upstream.goproxy_list import Upstream
+        from p2pmods.sources.upstream.limits import UpstreamLimits
+        from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+        from p2pmods.sources.upstream.proxy.client import ProxyClient
 
         go = GoSettings(os.environ)
         reachability = HostReachability(forced=config.offline)

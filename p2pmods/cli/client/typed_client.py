@@ -10,9 +10,9 @@ from p2pmods.cli.client.limits import LIMITS
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.reports.alarms import AlarmReport, AlarmsReport, ClearReport
-    from p2pmods.reports.mesh import JoinReport, OfferedReport, PauseReport, PeersReport, SwarmsReport
-    from p2pmods.reports.modules import (
+    from p2pmods.base.reports.alarms import AlarmReport, AlarmsReport, ClearReport
+    from p2pmods.base.reports.mesh import JoinReport, OfferedReport, PauseReport, PeersReport, SwarmsReport
+    from p2pmods.base.reports.modules import (
         ImportReport,
         LocationsReport,
         ProveReport,
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
         VerifyReport,
         WhyReport,
     )
-    from p2pmods.reports.projects import ProjectsReport
-    from p2pmods.reports.sessions import OpenedSession
-    from p2pmods.reports.status import ShareReport, StatusReport
+    from p2pmods.base.reports.projects import ProjectsReport
+    from p2pmods.base.reports.sessions import OpenedSession
+    from p2pmods.base.reports.status import ShareReport, StatusReport
 
 
 class TypedClient(ABC):

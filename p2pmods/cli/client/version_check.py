@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import warn
 from p2pmods.config.data_directory import read_node_json
-from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import suggest
 from p2pmods.version import installed_version, is_older
 
 if TYPE_CHECKING:

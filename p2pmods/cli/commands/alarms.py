@@ -6,7 +6,8 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.alarms.kinds import alarm_advice, alarm_subject, alarm_summary
+from p2pmods.base.errors import UsageError, UserError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.report.mesh import echo_with_names, source_text
@@ -22,14 +23,13 @@ from p2pmods.cli.terminal.output import (
     plural,
     table,
 )
-from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.suggested_commands import suggest
+from p2pmods.proxy.alarms.kinds import alarm_advice, alarm_subject, alarm_summary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from p2pmods.reports.alarms import AlarmFacts, AlarmReport, AlarmsReport, ClearReport, SignedContent
+    from p2pmods.base.reports.alarms import AlarmFacts, AlarmReport, AlarmsReport, ClearReport, SignedContent
 
 
 EXIT_FAILURE: Final = 1

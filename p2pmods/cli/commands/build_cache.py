@@ -7,20 +7,20 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, describe_error, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.go.trimpath import add_trimpath, plan_trimpath, remove_trimpath
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
 from p2pmods.config.build_cache_switch import FILE_NAME, disable, enable, goflags_edit, is_on, wrote_trimpath
-from p2pmods.errors import UserError, describe_error, printable
-from p2pmods.gocmd.arguments import GoCommand
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gocmd.arguments import GoCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from p2pmods.reports.build_cache import BuildCacheStatus, PackageCounts
-    from p2pmods.reports.status import StatusReport
+    from p2pmods.base.reports.build_cache import BuildCacheStatus, PackageCounts
+    from p2pmods.base.reports.status import StatusReport
 
 DOWNLOAD_NOTICE: Final = (
     "With the shared build cache, your builds will contain code that your teammates compiled. No go.sum covers that "
@@ -83,9 +83,9 @@ def status(data: Path | None, *, as_json: bool) -> None:
 
 
 def _status_report(data: Path) -> BuildCacheStatus:
-    from p2pmods.buildcache.index import BuildCacheIndex
+    from p2pmods.builds.buildcache.index import BuildCacheIndex
     from p2pmods.cli.commands.status import status_report_for, with_verdict
-    from p2pmods.control.verdict import teams
+    from p2pmods.node.control.verdict import teams
 
     node, is_enabled = with_verdict(status_report_for(data), data), is_on(data)
     members = {team["name"]: team["members"] for team in teams(node.get("swarms", []))}
@@ -177,8 +177,8 @@ def turn_on(data: Path, rollback: Rollback, *, trimpath: bool) -> None:
 
 def undo(data: Path) -> str:
     """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
-    from p2pmods.buildcache.index import BuildCacheIndex
-    from p2pmods.projects.build_processes import caches_in_use
+    from p2pmods.builds.buildcache.index import BuildCacheIndex
+    from p2pmods.builds.projects.build_processes import caches_in_use
 
     if added_trimpath := wrote_trimpath(data):
         remove_trimpath(goflags_edit(data), os.environ)

@@ -16,6 +16,20 @@ from dataclasses import dataclass, replace
 from itertools import starmap
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.errors import StoreInUse, UserError, printable
+from p2pmods.base.problems import Code
+from p2pmods.base.suggested_commands import quoted, suggest
+from p2pmods.base.system.state_files import BrokenFile
+from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.registry import Projects
+from p2pmods.builds.projects.required_files import (
+    RequiredFiles,
+    find_required_files,
+    listed_files,
+    no_project_error,
+    required_toolchain,
+)
+from p2pmods.builds.projects.working_tree import needs_of
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
@@ -32,43 +46,29 @@ from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
+from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.config.rule_warnings import rule_warnings
-from p2pmods.control.team_health import missing_policy_problem, saved_policy_problems
-from p2pmods.errors import StoreInUse, UserError, printable
-from p2pmods.gocmd.arguments import plain_build
-from p2pmods.gocmd.build_mode import BuildMode, missing_direct_files
-from p2pmods.gocmd.run_go import find_go
-from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import Mark, MarkState
-from p2pmods.problems import Code
-from p2pmods.projects.limits import ProjectLimits
-from p2pmods.projects.registry import Projects
-from p2pmods.projects.required_files import (
-    RequiredFiles,
-    find_required_files,
-    listed_files,
-    no_project_error,
-    required_toolchain,
-)
-from p2pmods.projects.working_tree import needs_of
+from p2pmods.go.gocmd.arguments import plain_build
+from p2pmods.go.gocmd.build_mode import BuildMode, missing_direct_files
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.pinned import pinned_path
-from p2pmods.suggested_commands import quoted, suggest
-from p2pmods.system.state_files import BrokenFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.base.reports.cli_json_output import CheckReport
+    from p2pmods.base.reports.mesh import SwarmReport
+    from p2pmods.base.reports.modules import DeniedVersion, LocationsReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
-    from p2pmods.gocmd.project import GoFiles
-    from p2pmods.gomod.h1 import GoSum
-    from p2pmods.reports.cli_json_output import CheckReport
-    from p2pmods.reports.mesh import SwarmReport
-    from p2pmods.reports.modules import DeniedVersion, LocationsReport
+    from p2pmods.go.gocmd.project import GoFiles
+    from p2pmods.go.gomod.h1 import GoSum
 
 EXIT_READY: Final = 0
 EXIT_NOT_READY: Final = 1
@@ -339,7 +339,7 @@ def _file_name(item: Any) -> str:
 def _locate_on_disk(data: Path, keys: Sequence[object], sums: GoSum) -> LocationsReport:
     """Return what a node would answer to `check`, without its peers."""
     from p2pmods.cli.client.stopped_node import local_files_in
-    from p2pmods.control.get_and_check import locate_locally
+    from p2pmods.node.control.get_and_check import locate_locally
     from p2pmods.store.store import Store
 
     config = load_settings({"data": str(data)}, show_notices=False)

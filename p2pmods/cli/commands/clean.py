@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.logs import discard_logs
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.terminal.output import echo, echo_json, labeled, plural, size, table
-from p2pmods.control.cleaning import empty_report
-from p2pmods.logs import discard_logs
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.cleaning import empty_report
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.reports.common import TrafficReport
-    from p2pmods.reports.modules import CleanReport
+    from p2pmods.base.reports.common import TrafficReport
+    from p2pmods.base.reports.modules import CleanReport
 
 TIMEOUT: Final = 3600.0  # Seconds. A seed may have hundreds of thousands of zips.
 

@@ -6,6 +6,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
 from p2pmods.cli.service.settings import settings_for
@@ -14,16 +15,15 @@ from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
 from p2pmods.config.settings import SETTINGS
 from p2pmods.config.team_document import read_documents
-from p2pmods.errors import P2pmodsError, UserError, printable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.base.reports.status import ConfigReport
     from p2pmods.cli.service.settings import ServiceSettings
     from p2pmods.config import Config
-    from p2pmods.policy.rules import Rule
-    from p2pmods.reports.status import ConfigReport
+    from p2pmods.config.policy.rules import Rule
 
 
 def show(flags: Mapping[str, object], *, as_json: bool) -> None:

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import UsageError, UserError, printable, problem_of
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.client.version_check import restart_hint
@@ -36,9 +38,7 @@ from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import RawValue, contains_secret, did_you_mean, parse_raw_value
-from p2pmods.errors import UsageError, UserError, printable, problem_of
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

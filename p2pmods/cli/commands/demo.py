@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import quoted
+from p2pmods.base.system.programs import look_path
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.demo.environment import DemoEnvironment, downloader, make_environment
 from p2pmods.cli.demo.steps import DemoNode, DemoScript
@@ -20,17 +23,14 @@ from p2pmods.cli.signals import cancel_on_signal, interrupted_status, was_signal
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo
 from p2pmods.config import load_config
-from p2pmods.errors import UserError
-from p2pmods.gocmd.run_go import find_go
-from p2pmods.node import run_node
-from p2pmods.suggested_commands import quoted
-from p2pmods.system.programs import look_path
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.node.run import run_node
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.config import Config
-    from p2pmods.node import Node
+    from p2pmods.node.handle import Node
 
 DEMO_TIMEOUT: Final = 60.0  # Seconds for the whole demo.
 

@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods import __version__
+from p2pmods.base.errors import P2pmodsError, UserError, printable, problem_of
+from p2pmods.base.problems import Code, Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
@@ -35,22 +38,28 @@ from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import overbroad_pattern_error
-from p2pmods.control.health import Finding, Severity, failed, find_problems, fixable, notice, team_problem, unreported
-from p2pmods.control.verdict import is_server, is_untouched, teams
-from p2pmods.errors import P2pmodsError, UserError, printable, problem_of
-from p2pmods.gocmd.run_go import go_env_reader
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.problems import Code, Problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gocmd.run_go import go_env_reader
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.health import (
+    Finding,
+    Severity,
+    failed,
+    find_problems,
+    fixable,
+    notice,
+    team_problem,
+    unreported,
+)
+from p2pmods.node.control.verdict import is_server, is_untouched, teams
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+    from p2pmods.base.reports.cli_json_output import DoctorCheck, DoctorReport
+    from p2pmods.base.reports.status import GoReport, StatusReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
     from p2pmods.config.setup_record import SetupRecord
-    from p2pmods.reports.cli_json_output import DoctorCheck, DoctorReport
-    from p2pmods.reports.status import GoReport, StatusReport
 
 NO_GO: Final = "not checked (the `go` command was not found)"
 

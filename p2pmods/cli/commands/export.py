@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import httpx
 
+from p2pmods.base.errors import MalformedData, P2pmodsError, describe_error, printable
 from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.commands.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
@@ -22,23 +23,22 @@ from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
 from p2pmods.cli.terminal.output import echo, size, warn, with_retry_hint
 from p2pmods.cli.terminal.progress import progress
-from p2pmods.errors import MalformedData, P2pmodsError, describe_error, printable
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.sumdb.note import MAX_NOTE, parse_verifier
+from p2pmods.go.sumdb.records import format_lookup, lookup_path, parse_lookup
+from p2pmods.go.sumdb.tile_bundle import tiles_for_head
+from p2pmods.go.sumdb.tiles import chain, right_edge
+from p2pmods.go.sumdb.tlog import open_head
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.files.manifests import manifest_name, read_manifest
-from p2pmods.sumdb.note import MAX_NOTE, parse_verifier
-from p2pmods.sumdb.records import format_lookup, lookup_path, parse_lookup
-from p2pmods.sumdb.tile_bundle import tiles_for_head
-from p2pmods.sumdb.tiles import chain, right_edge
-from p2pmods.sumdb.tlog import open_head
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.reports.sessions import ServedReport
-    from p2pmods.sumdb.note import Verifier
-    from p2pmods.sumdb.records import Record
+    from p2pmods.base.reports.sessions import ServedReport
+    from p2pmods.go.sumdb.note import Verifier
+    from p2pmods.go.sumdb.records import Record
 
 INSTRUCTIONS_FILE: Final = "HOW-TO-BUILD.txt"
 MAX_SHOWN: Final = 5  # Maximum number of private modules named in the warning.

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Final
 import httpx
 import trio
 
+from p2pmods.base.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable_problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session, parse_error_text
@@ -23,27 +25,22 @@ from p2pmods.cli.report.session_summary import summary
 from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size, warn
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable_problem
-from p2pmods.gocmd.arguments import plain_build
-from p2pmods.gocmd.build_mode import BuildMode
-from p2pmods.gocmd.project import load_go_sum
-from p2pmods.gocmd.run_go import find_go
-from p2pmods.gomod.info import parse_info
-from p2pmods.gomod.modfile import parse_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.semver import is_pseudo_version, is_valid
-from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
-from p2pmods.suggested_commands import suggest
-from p2pmods.trust.evidence import SourceKind
+from p2pmods.go.gocmd.arguments import plain_build
+from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.project import load_go_sum
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.go.gomod.info import parse_info
+from p2pmods.go.gomod.modfile import parse_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.semver import is_pseudo_version, is_valid
+from p2pmods.go.gomod.version_query import is_list_query, resolve_latest, resolve_query
+from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.cli.client.sessions import ProxySession
-    from p2pmods.gomod.h1 import GoSum
-    from p2pmods.reports.sessions import (
+    from p2pmods.base.reports.sessions import (
         CompiledCounts,
         CompiledSection,
         DownloadTotals,
@@ -51,6 +48,9 @@ if TYPE_CHECKING:
         GetReport,
         SessionReport,
     )
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.client.sessions import ProxySession
+    from p2pmods.go.gomod.h1 import GoSum
 
 EXIT_FAILURE: Final = 1
 MAX_REQUESTS: Final = 24  # Maximum number of concurrent requests. The node has its own limit per upstream.

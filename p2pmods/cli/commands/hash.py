@@ -6,16 +6,16 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, ZipRefused
+from p2pmods.base.system.files import pread
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.terminal.output import echo, echo_json
-from p2pmods.errors import UserError, ZipRefused
-from p2pmods.gomod.zipcheck import check_module_zip
-from p2pmods.system.files import pread
+from p2pmods.go.gomod.zipcheck import check_module_zip
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.reports.cli_json_output import HashReport
+    from p2pmods.base.reports.cli_json_output import HashReport
 
 
 def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:

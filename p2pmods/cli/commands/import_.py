@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.get import EXIT_FAILURE, print_failures
@@ -22,8 +24,6 @@ from p2pmods.cli.terminal.module_counts import counted_files, join_with_and
 from p2pmods.cli.terminal.output import echo, plural, size
 from p2pmods.cli.terminal.progress import live_text
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping, Sequence

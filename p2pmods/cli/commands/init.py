@@ -19,6 +19,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import UserError, printable, printable_problem
+from p2pmods.base.problems import HINT, Code
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system import macos
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
@@ -43,24 +47,20 @@ from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_membe
 from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
-from p2pmods.control.team_health import membership_problems
-from p2pmods.control.verdict import PUBLIC, go_report
-from p2pmods.errors import UserError, printable, printable_problem
+from p2pmods.node.control.team_health import membership_problems
+from p2pmods.node.control.verdict import PUBLIC, go_report
 from p2pmods.node.swarm_runner import has_custom_sumdb
-from p2pmods.problems import HINT, Code
 from p2pmods.store.datadir.lifecycle import delete, is_locked
-from p2pmods.suggested_commands import suggest
-from p2pmods.system import macos
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from p2pmods.base.reports.mesh import InviteReport, SwarmReport
+    from p2pmods.base.reports.team import IssuedInvite
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.init_plan import Plan, TeamChange
     from p2pmods.cli.options import Flags
     from p2pmods.config import Config
-    from p2pmods.reports.mesh import InviteReport, SwarmReport
-    from p2pmods.reports.team import IssuedInvite
 
 TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.

@@ -9,14 +9,14 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.service.log_file import LOG_FILE, read_log
 from p2pmods.cli.service.managers import NAME, Systemd, manager_of
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.terminal.output import echo, echo_err
-from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import command_line, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

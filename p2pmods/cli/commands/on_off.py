@@ -11,6 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.service import ensure_running, stop_for_good
 from p2pmods.cli.commands.setup import is_in_go_settings, remove_from_go_settings, setup_warnings
@@ -33,10 +35,8 @@ from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.off_record import OffRecord, delete_off_record, is_off, read_off_record, write_off_record
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import NO_PATTERNS
-from p2pmods.control.verdict import go_report
-from p2pmods.errors import UserError
+from p2pmods.node.control.verdict import go_report
 from p2pmods.store.datadir.lifecycle import is_locked
-from p2pmods.suggested_commands import setup_hint, suggest
 
 if TYPE_CHECKING:
     from pathlib import Path

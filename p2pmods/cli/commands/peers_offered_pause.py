@@ -7,6 +7,8 @@ import sys
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.problems import HINT, Problem
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.report.mesh import (
@@ -33,18 +35,16 @@ from p2pmods.cli.terminal.output import (
     table,
     terminal_width,
 )
-from p2pmods.errors import UserError, printable
-from p2pmods.problems import HINT, Problem
 from p2pmods.version import short_version
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
+    from p2pmods.base.reports.build_cache import PackageTraffic
+    from p2pmods.base.reports.common import TrafficReport
+    from p2pmods.base.reports.mesh import OfferedFile, OfferedReport, PeerReport, PeersReport, PeerSummary
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.reports.build_cache import PackageTraffic
-    from p2pmods.reports.common import TrafficReport
-    from p2pmods.reports.mesh import OfferedFile, OfferedReport, PeerReport, PeersReport, PeerSummary
 
 # The displayed form of each peer state. A leaf is a node that keeps no part of the swarm's directory.
 _STATES: Final = {

@@ -7,22 +7,22 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from p2pmods.base.errors import P2pmodsError, UserError, printable
+from p2pmods.base.suggested_commands import setup_hint, suggest
+from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.config.load import load_private
-from p2pmods.errors import P2pmodsError, UserError, printable
-from p2pmods.gocmd.arguments import plain_build
-from p2pmods.gocmd.build_mode import BuildMode
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.projects.required_files import no_project_error
-from p2pmods.suggested_commands import setup_hint, suggest
+from p2pmods.go.gocmd.arguments import plain_build
+from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
-    from p2pmods.gocmd.project import GoFiles
-    from p2pmods.reports.projects import ProjectsReport
+    from p2pmods.base.reports.projects import ProjectsReport
+    from p2pmods.go.gocmd.project import GoFiles
 
 
 def show(data: Path | None, *, as_json: bool) -> None:

@@ -7,6 +7,8 @@ import os
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
+from p2pmods.base.errors import printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
@@ -15,15 +17,13 @@ from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.cli.terminal.output import echo, echo_json, warn
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import ensure_publish_token
-from p2pmods.errors import printable
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gomod.h1 import hash_go_mod
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from p2pmods.reports.modules import PublishReport
+    from p2pmods.base.reports.modules import PublishReport
 
 _UPLOAD_ROUTE: Final = "/api/packages/-/go/upload"
 

@@ -7,6 +7,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import P2pmodsError, UserError, describe_error
+from p2pmods.base.problems import Code, Problem
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
@@ -22,19 +24,17 @@ from p2pmods.cli.terminal.progress import live_text, waiting
 from p2pmods.cli.terminal.status_bar import BottomRow
 from p2pmods.config.joined_swarms import Memberships, parse_swarm_setting
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.control.team_health import missing_policy_problem
-from p2pmods.errors import P2pmodsError, UserError, describe_error
-from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
-from p2pmods.gocmd.build_mode import BuildMode
-from p2pmods.problems import Code, Problem
+from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
+from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.node.control.team_health import missing_policy_problem
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from p2pmods.base.reports.mesh import SwarmsReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.client.sessions import ProxySession
-    from p2pmods.gocmd.project import Project
-    from p2pmods.reports.mesh import SwarmsReport
+    from p2pmods.go.gocmd.project import Project
 
 PROGRESS_DELAY: Final = 1.5  # Seconds before the progress line appears below the command's output.
 _ERRORS_AS_DATA_FLAGS: Final = frozenset(

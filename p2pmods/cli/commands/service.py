@@ -11,6 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import (
     data_directory,
@@ -61,18 +64,15 @@ from p2pmods.cli.terminal.output import date, duration, echo, echo_json, print_m
 from p2pmods.config.off_record import delete_off_record, is_off
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import DEFAULT_HOST
-from p2pmods.errors import UserError
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from p2pmods.base.reports.cli_json_output import ServiceReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
-    from p2pmods.reports.cli_json_output import ServiceReport
 
 _WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."
 

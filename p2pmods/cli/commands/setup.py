@@ -8,6 +8,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import load_settings
@@ -46,19 +49,16 @@ from p2pmods.cli.terminal.output import echo, echo_json, print_messages, table
 from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
-from p2pmods.errors import UserError
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
+    from p2pmods.base.reports.cli_json_output import SetupReport
     from p2pmods.cli.go.editor import Change
     from p2pmods.config import Config
-    from p2pmods.reports.cli_json_output import SetupReport
 
 
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:

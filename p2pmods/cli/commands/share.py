@@ -10,22 +10,22 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UsageError, UserError, describe_error, printable
+from p2pmods.builds.projects.required_files import installed_go
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.get import get
 from p2pmods.cli.terminal.output import echo, plural, size, table, with_retry_hint
-from p2pmods.errors import UsageError, UserError, describe_error, printable
-from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.version_list import parse_list
-from p2pmods.projects.required_files import installed_go
+from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.version_list import parse_list
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from p2pmods.base.reports.status import ShareReport
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.reports.status import ShareReport
 
 POLL_INTERVAL: Final = 1.0  # Seconds between polls for new clients. Each poll also keeps the share open.
 LIST_TIMEOUT: Final = 60.0  # Seconds that the node has to return the list of toolchains.

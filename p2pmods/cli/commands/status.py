@@ -10,6 +10,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, printable, printable_problem
+from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.doctor.private_route import check_private_route
@@ -53,7 +55,8 @@ from p2pmods.cli.terminal.output import (
 from p2pmods.config.broken_files import unreported_problems
 from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.health import (
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.health import (
     Finding,
     attention,
     find_problems,
@@ -63,21 +66,18 @@ from p2pmods.control.health import (
     settings_report,
     unreported,
 )
-from p2pmods.control.team_health import saved_policy_problems
-from p2pmods.control.verdict import PUBLIC, go_report, is_server, is_untouched, teams, verdict
-from p2pmods.errors import UserError, printable, printable_problem
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.suggested_commands import setup_hint, suggest
+from p2pmods.node.control.team_health import saved_policy_problems
+from p2pmods.node.control.verdict import PUBLIC, go_report, is_server, is_untouched, teams, verdict
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.base.reports.alarms import AlarmSummary
+    from p2pmods.base.reports.common import TrafficReport
+    from p2pmods.base.reports.mesh import SwarmReport
+    from p2pmods.base.reports.sessions import CommandReport
+    from p2pmods.base.reports.status import CacheReport, FailureReport, PrivacyReport, StatusReport, SumdbReport
     from p2pmods.config import Config
-    from p2pmods.reports.alarms import AlarmSummary
-    from p2pmods.reports.common import TrafficReport
-    from p2pmods.reports.mesh import SwarmReport
-    from p2pmods.reports.sessions import CommandReport
-    from p2pmods.reports.status import CacheReport, FailureReport, PrivacyReport, StatusReport, SumdbReport
 
 
 MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
@@ -143,7 +143,7 @@ def status_report_for(data: Path) -> StatusReport:
         if refused := refused_in_projects(node, os.environ):
             report["refused_in_use"] = refused
         return report
-    from p2pmods.control.store_reports import status_report
+    from p2pmods.node.control.store_reports import status_report
     from p2pmods.store.store import StoreStatistics
 
     return status_report(StoreStatistics(), None, None)

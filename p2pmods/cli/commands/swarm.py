@@ -13,6 +13,9 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
+from p2pmods.base.errors import UsageError, UserError, printable, problem_of
+from p2pmods.base.problems import HINT, Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
@@ -38,20 +41,17 @@ from p2pmods.config.machine_labels import node_label, read_names
 from p2pmods.config.setup_record import strict_token
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
 from p2pmods.config.values import parse_peers
-from p2pmods.control.team_health import access_problem
-from p2pmods.errors import UsageError, UserError, printable, problem_of
-from p2pmods.gocmd.run_go import find_go
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.problems import HINT, Problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.team_health import access_problem
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.reports.mesh import InviteReport, SwarmReport, SwarmsReport
-    from p2pmods.reports.rotation import OfflineMember, RotationReport
+    from p2pmods.base.reports.mesh import InviteReport, SwarmReport, SwarmsReport
+    from p2pmods.base.reports.rotation import OfflineMember, RotationReport
 
 MAX_OFFLINE_SHOWN: Final = 30
 JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.

@@ -10,6 +10,8 @@ import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UsageError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
@@ -29,18 +31,16 @@ from p2pmods.config.joined_swarms import no_administrator_error
 from p2pmods.config.machine_labels import node_label, short_id
 from p2pmods.config.tickets import DEFAULT_LIFETIME, LABEL, MAX_LIFETIME
 from p2pmods.config.values import TEAM_PORT, parse_teammates
-from p2pmods.control.team_health import membership_problems
-from p2pmods.errors import UsageError, printable
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.team_health import membership_problems
 from p2pmods.version import short_version
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.base.reports.rotation import RotationReport
+    from p2pmods.base.reports.team import IssuedInvite, NonMember, TeamMember, TeamReport
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.reports.rotation import RotationReport
-    from p2pmods.reports.team import IssuedInvite, NonMember, TeamMember, TeamReport
 
 _DURATION: Final = re.compile(r"([0-9]{1,9})([smhd])")
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -60,7 +60,7 @@ def administered_team(name: str | None, data: Path | None) -> Iterator[tuple[Run
 
 def require_admin(report: TeamReport, action: str) -> None:
     """Raise UserError unless this machine is an administrator, so that the user is not asked for nothing."""
-    from p2pmods.team.administration import not_admin_error
+    from p2pmods.mesh.team.administration import not_admin_error
 
     admins = [item for item in report["members"] if item["role"] == "administrator" and not item["has_left"]]
     if not any(member["is_self"] for member in admins):

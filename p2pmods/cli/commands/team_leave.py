@@ -8,6 +8,9 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import P2pmodsError, UserError
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
@@ -16,18 +19,15 @@ from p2pmods.cli.commands.team import teammates
 from p2pmods.cli.team_plan import choose_team, current_teams
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.build_cache_switch import is_on
-from p2pmods.errors import P2pmodsError, UserError
-from p2pmods.problems import Problem
 from p2pmods.store.datadir.identity_file import saved_node_id
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from p2pmods.base.reports.team import TeamReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.reports.team import TeamReport
 
 
 def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:

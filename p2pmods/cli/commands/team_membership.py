@@ -6,6 +6,8 @@ import getpass
 import sys
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UsageError, UserError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.team import (
     administered_team,
     describe_non_member,
@@ -16,16 +18,14 @@ from p2pmods.cli.commands.team import (
 )
 from p2pmods.cli.terminal.output import echo, plural, print_messages, require_yes, table
 from p2pmods.config.machine_labels import find_member, matching_members, short_id
-from p2pmods.control.team_health import list_machines
-from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.team_health import list_machines
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from pathlib import Path
 
-    from p2pmods.reports.rotation import RotationReport
-    from p2pmods.reports.team import NonMember, TeamMember, TeamReport
+    from p2pmods.base.reports.rotation import RotationReport
+    from p2pmods.base.reports.team import NonMember, TeamMember, TeamReport
 
 MAX_CODE_LENGTH: Final = 200  # characters read for a recovery code
 

@@ -6,6 +6,8 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, printable, printable_problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.team import administered_team, labels, print_delivery, print_last_contact, require_admin
@@ -18,16 +20,14 @@ from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.config.team_policy import parse_policy
-from p2pmods.control.team_health import membership_problems
-from p2pmods.errors import UserError, printable, printable_problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.team_health import membership_problems
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.base.reports.team import DeniedNeeds, TeamReport
     from p2pmods.config.team_policy import TeamPolicy
-    from p2pmods.gomod.patterns import Patterns
-    from p2pmods.reports.team import DeniedNeeds, TeamReport
+    from p2pmods.go.gomod.patterns import Patterns
 
 
 def show(name: str | None, data: Path | None) -> None:

@@ -8,21 +8,21 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UsageError, UserError, printable
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import DamagedFile
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
 from p2pmods.cli.terminal.output import date, echo, echo_err, echo_json, table, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.load import load_tokens_path
 from p2pmods.config.tokens import MAX_TOKENS, Token, editing_tokens, hash_secret, new_secret, read_tokens
-from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import AuditLog
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.state_files import DamagedFile
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.reports.tokens import TokenListReport, TokenReport
+    from p2pmods.base.reports.tokens import TokenListReport, TokenReport
 
 _SCOPES = {"public": "public modules", "private": "public and private modules"}
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
-from p2pmods.alarms.kinds import alarm_subject
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory, opened_store
 from p2pmods.cli.commands.alarms import active_alarms, tree_rows
 from p2pmods.cli.service.lifecycle import (
@@ -16,11 +17,10 @@ from p2pmods.cli.service.lifecycle import (
     wait_and_find_node,
 )
 from p2pmods.cli.terminal.output import echo, require_yes, table
-from p2pmods.control.alarm_commands import clear_alarms
-from p2pmods.errors import UserError, printable
+from p2pmods.node.control.alarm_commands import clear_alarms
+from p2pmods.proxy.alarms.kinds import alarm_subject
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.files.sumdb import SumdbFiles
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,6 +11,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import P2pmodsError, UsageError, UserError, describe_error, printable
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands import build_cache, team_leave
 from p2pmods.cli.commands import setup as setup_command
@@ -21,12 +25,8 @@ from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, pl
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
-from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, printable
-from p2pmods.problems import Problem
 from p2pmods.store.datadir.inventory import read_inventory
 from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
-from p2pmods.suggested_commands import command_line, suggest
-from p2pmods.system.onefile import standalone_binary
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -16,6 +16,15 @@ from typing import TYPE_CHECKING, Final, cast
 import structlog
 import trio
 
+from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import StoreInUse, UserError, leaf_exceptions, printable
+from p2pmods.base.httpd.certificate import format_time
+from p2pmods.base.httpd.listening import CannotListen
+from p2pmods.base.logs import configure_logs, may_rewrite_lines
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.files import rename, unlink
+from p2pmods.base.system.memory import GarbageCollector
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
@@ -27,34 +36,25 @@ from p2pmods.cli.service.activation import can_be_held, held_address
 from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
-from p2pmods.concurrency.supervision import supervised
-from p2pmods.concurrency.ticks import next_tick
 from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
 from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.load import may_serve_remote
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
-from p2pmods.errors import StoreInUse, UserError, leaf_exceptions, printable
-from p2pmods.httpd.certificate import format_time
-from p2pmods.httpd.listening import CannotListen
-from p2pmods.logs import configure_logs, may_rewrite_lines
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
-from p2pmods.node import run_node
+from p2pmods.node.run import run_node
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import rename, unlink
-from p2pmods.system.memory import GarbageCollector
 from p2pmods.version import installed_version
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Mapping, Sequence
 
+    from p2pmods.base.reports.mesh import MeshReport
+    from p2pmods.base.reports.status import CacheReport, StatusReport
     from p2pmods.config import Config
-    from p2pmods.node import Node
-    from p2pmods.reports.mesh import MeshReport
-    from p2pmods.reports.status import CacheReport, StatusReport
+    from p2pmods.node.handle import Node
 
 log = structlog.get_logger()
 

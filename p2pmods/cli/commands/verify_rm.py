@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UsageError, printable, printable_problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, table
-from p2pmods.errors import UsageError, printable, printable_problem
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.reports.modules import VerifyReport
+    from p2pmods.base.reports.modules import VerifyReport
 
 EXIT_FAILURE: Final = 1
 

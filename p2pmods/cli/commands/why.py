@@ -10,6 +10,8 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, printable, printable_problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
@@ -25,14 +27,12 @@ from p2pmods.cli.terminal.output import (
     size,
     table,
 )
-from p2pmods.errors import UserError, printable, printable_problem
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from p2pmods.reports.modules import (
+    from p2pmods.base.reports.modules import (
         CachedVersion,
         CompiledPackage,
         CooldownReport,

@@ -7,12 +7,12 @@ import subprocess
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import ZipRefused, printable
+from p2pmods.base.system.programs import invocation
 from p2pmods.cli.client.control_api import http_request
-from p2pmods.errors import ZipRefused, printable
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.gomod.zipcheck import check_module_zip
-from p2pmods.system.programs import invocation
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.zipcheck import check_module_zip
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream

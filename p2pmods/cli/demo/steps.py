@@ -7,21 +7,21 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
+from p2pmods.base.errors import UserError, printable
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.demo.environment import DATABASE, GOOD_MODULES, TAMPERED_MODULE, proxy_get
 from p2pmods.cli.report.session_summary import summary
 from p2pmods.cli.terminal.output import echo, plural, table
-from p2pmods.control.store_reports import why_report
-from p2pmods.errors import UserError, printable
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.node.control.store_reports import why_report
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.demo.environment import DemoEnvironment
-    from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.node import Node
+    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.node.handle import Node
 
 STATUS_REFUSED: Final = 403
 POLL_INTERVAL: Final = 0.02  # Seconds between polls.

@@ -7,11 +7,11 @@ import tempfile
 import time
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.files import network_file_system_type, sync
 from p2pmods.cli.doctor.finding import passed
 from p2pmods.cli.terminal.output import size
-from p2pmods.control.health import Finding, disk_hint, failed
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.files import network_file_system_type, sync
+from p2pmods.node.control.health import Finding, disk_hint, failed
 
 if TYPE_CHECKING:
     from pathlib import Path

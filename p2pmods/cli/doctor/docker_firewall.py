@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import quoted
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.config import docker
-from p2pmods.control.health import failed, notice
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import quoted
+from p2pmods.node.control.health import failed, notice
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
     from p2pmods.config import Config
-    from p2pmods.control.health import Finding
+    from p2pmods.node.control.health import Finding
 
 _NAME: Final = "containers"
 _UFW_FILES: Final = ("ufw.conf", "user.rules", "before.rules", "../default/ufw")

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.control.health import Finding, Severity
-from p2pmods.errors import UserError
-from p2pmods.gocmd.run_go import go_env_reader
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.suggested_commands import quoted
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import quoted
+from p2pmods.go.gocmd.run_go import go_env_reader
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.health import Finding, Severity
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -5,19 +5,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
+from p2pmods.base.errors import printable
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.report.mesh import all_peers, mesh_off_reason, online_peers, peer_name, peers_text, uploads_text
 from p2pmods.cli.report.status_summary import bucket_text, https_text
 from p2pmods.cli.terminal.output import upstream_text
-from p2pmods.control.verdict import teams
-from p2pmods.errors import printable
+from p2pmods.node.control.verdict import teams
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from p2pmods.control.health import Finding
-    from p2pmods.reports.mesh import PeerSummary, SwarmReport
-    from p2pmods.reports.status import StatusReport
+    from p2pmods.base.reports.mesh import PeerSummary, SwarmReport
+    from p2pmods.base.reports.status import StatusReport
+    from p2pmods.node.control.health import Finding
 
 
 def describe_node(report: StatusReport) -> Iterator[Finding]:

@@ -5,18 +5,18 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, printable, problem_of
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.go.goprivate import private_route_warning, strict_mode_obstacle, team_patterns
-from p2pmods.control.health import Finding, failed
-from p2pmods.errors import UserError, printable, problem_of
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.health import Finding, failed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from p2pmods.reports.status import GoReport
+    from p2pmods.base.reports.status import GoReport
 
 
 def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:

@@ -19,6 +19,9 @@ from enum import IntEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, describe_error
+from p2pmods.base.system.files import read_regular
+from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.cli.go.open_programs import SavedSettings, restart_request
 from p2pmods.cli.terminal.output import warn
 from p2pmods.config import setup_record
@@ -27,20 +30,17 @@ from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
-from p2pmods.errors import UserError, describe_error
-from p2pmods.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
-from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, env_file, parse_env_file
-from p2pmods.gomod.goproxy import redact_goproxy
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.system.files import read_regular
-from p2pmods.system.state_files import BrokenFile, read_json
+from p2pmods.go.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
+from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, env_file, parse_env_file
+from p2pmods.go.gomod.goproxy import redact_goproxy
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from p2pmods.base.problems import Problem
     from p2pmods.cli.rollback import Rollback
     from p2pmods.config.setup_record import SetupRecord
-    from p2pmods.problems import Problem
 
 ADDED_FILE: Final = "go-private.json"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
+from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.go.editor import Stage, saved_settings
 from p2pmods.cli.team_plan import current_teams
 from p2pmods.config.pattern_normalization import VIA_NODE
@@ -12,9 +13,8 @@ from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import command_line, suggest
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

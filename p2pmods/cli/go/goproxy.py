@@ -13,6 +13,8 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import MalformedData, UsageError, UserError
+from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.go.editor import Stage, Wanted, plan
 from p2pmods.cli.go.goprivate import hides_go_environment
@@ -20,10 +22,8 @@ from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, without_self
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord
 from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
-from p2pmods.errors import MalformedData, UsageError, UserError
-from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import command_line, suggest
+from p2pmods.go.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -17,14 +17,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
-from p2pmods.api.routes import BadRoute, FileRoute, parse_route
-from p2pmods.system.files import open_for_reading
+from p2pmods.base.system.files import open_for_reading
+from p2pmods.node.api.routes import BadRoute, FileRoute, parse_route
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
 
 IDLE_TIMEOUT: Final = 60.0  # Seconds after which an idle connection is closed.
 

@@ -14,13 +14,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import MalformedData, printable
+from p2pmods.base.problems import Problem
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.values import Address
-from p2pmods.errors import MalformedData, printable
-from p2pmods.gocmd.settings import env_file
-from p2pmods.gomod.goproxy import parse_goproxy
-from p2pmods.problems import Problem
+from p2pmods.go.gocmd.settings import env_file
+from p2pmods.go.gomod.goproxy import parse_goproxy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -87,7 +87,7 @@ def _harmed_programs(settings: SavedSettings) -> Iterator[tuple[str, str]]:
     """Yield the name and the harm of each program that uses these settings, except for p2pmods itself."""
     import psutil  # Imported late, because it is slow to load.
 
-    from p2pmods.projects.client_process import PROCESS_ERRORS
+    from p2pmods.builds.projects.client_process import PROCESS_ERRORS
 
     for pid in psutil.pids():
         with suppress(*PROCESS_ERRORS):

@@ -15,12 +15,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import InvalidPath, InvalidVersion, UserError, printable
-from p2pmods.gocmd.arguments import split_flag, split_goflags
-from p2pmods.gocmd.project import absolute_go_work, is_vendored, used_directories
-from p2pmods.gocmd.toolchain_selection import newest
-from p2pmods.gomod.module import ModuleVersion, escape_path, escape_version
-from p2pmods.system.programs import invocation
+from p2pmods.base.errors import InvalidPath, InvalidVersion, UserError, printable
+from p2pmods.base.system.programs import invocation
+from p2pmods.go.gocmd.arguments import split_flag, split_goflags
+from p2pmods.go.gocmd.project import absolute_go_work, is_vendored, used_directories
+from p2pmods.go.gocmd.toolchain_selection import newest
+from p2pmods.go.gomod.module import ModuleVersion, escape_path, escape_version
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

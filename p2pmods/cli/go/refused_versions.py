@@ -7,20 +7,20 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import P2pmodsError
 from p2pmods.cli.client.control_api import NodeRefused
-from p2pmods.errors import P2pmodsError
-from p2pmods.gocmd.project import find_go_files
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.gomod.semver import sort_key
+from p2pmods.go.gocmd.project import find_go_files
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.semver import sort_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from p2pmods.base.reports.refusals import RefusalsReport, RefusedVersion
     from p2pmods.cli.client.typed_client import TypedClient
-    from p2pmods.gocmd.project import Project
-    from p2pmods.reports.refusals import RefusalsReport, RefusedVersion
+    from p2pmods.go.gocmd.project import Project
 
 
 def ask_refusals(
@@ -66,7 +66,7 @@ class GoModuleCache:
         """Return whether `go` takes one of the project's `candidates` from here."""
         if module.path != TOOLCHAIN_PATH:
             return self.has(module)
-        from p2pmods.projects.required_files import required_toolchain
+        from p2pmods.builds.projects.required_files import required_toolchain
 
         with suppress(P2pmodsError):
             needed = required_toolchain(project.files, project.mods, self._environ)[1] if project else None

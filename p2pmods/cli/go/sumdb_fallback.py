@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.errors import MalformedData, NotFound, SourceError
+from p2pmods.base.problems import Problem
 from p2pmods.cli.service.activation import held_address
-from p2pmods.errors import MalformedData, NotFound, SourceError
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.goproxy import parse_goproxy
-from p2pmods.gomod.gosumdb import PUBLIC_NAME, parse_gosumdb
-from p2pmods.problems import Problem
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.goproxy import parse_goproxy
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME, parse_gosumdb
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,11 +58,11 @@ def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | No
 async def _is_not_found(urls: Sequence[str], path: str, go: GoSettings) -> bool:
     """Return whether every proxy responds in time that it does not have `path`."""
     # Imported late, because they are slow to load and most lists end in `direct`.
-    from p2pmods.logs import discard_logs
-    from p2pmods.upstream.file_url import file_path
-    from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
-    from p2pmods.upstream.net.circuit_breaker import HostReachability
-    from p2pmods.upstream.proxy.client import ProxyClient
+    from p2pmods.base.logs import discard_logs
+    from p2pmods.sources.upstream.file_url import file_path
+    from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
+    from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+    from p2pmods.sources.upstream.proxy.client import ProxyClient
 
     discard_logs()
     client = ProxyClient(HostReachability(), limits=UpstreamLimits(), goauth=partial(go.get, "GOAUTH"))

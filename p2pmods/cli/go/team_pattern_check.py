@@ -10,11 +10,11 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import InvalidPath, UserError
 from p2pmods.config.load import DEFAULT_SUMDB
-from p2pmods.errors import InvalidPath, UserError
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.module import unescape_path
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.module import unescape_path
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

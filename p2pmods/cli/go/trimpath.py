@@ -9,13 +9,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, describe_error
 from p2pmods.cli.rollback import overwrite
 from p2pmods.config.build_cache_switch import GoflagsEdit
-from p2pmods.errors import UserError, describe_error
-from p2pmods.gocmd.arguments import GOFLAGS_WORD
-from p2pmods.gocmd.project import read_bounded
-from p2pmods.gocmd.run_go import find_go, read_go_env
-from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE
+from p2pmods.go.gocmd.arguments import GOFLAGS_WORD
+from p2pmods.go.gocmd.project import read_bounded
+from p2pmods.go.gocmd.run_go import find_go, read_go_env
+from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,22 +7,22 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import InvalidPath, InvalidVersion, UsageError, printable
+from p2pmods.builds.projects.required_files import no_project_error, required_toolchain
 from p2pmods.cli.modules.targets import LATEST, split_target
-from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
-from p2pmods.gocmd.project import find_go_files, load_go_mod, read_sums
-from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.gomod.paths import check_path, module_path_prefixes, split_path_version
-from p2pmods.gomod.semver import canonical
-from p2pmods.gomod.version_query import is_list_query
-from p2pmods.projects.required_files import no_project_error, required_toolchain
+from p2pmods.go.gocmd.project import find_go_files, load_go_mod, read_sums
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.paths import check_path, module_path_prefixes, split_path_version
+from p2pmods.go.gomod.semver import canonical
+from p2pmods.go.gomod.version_query import is_list_query
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from collections.abc import Set as AbstractSet
 
-    from p2pmods.gomod.h1 import GoSum
-    from p2pmods.gomod.modfile import ModFile
+    from p2pmods.go.gomod.h1 import GoSum
+    from p2pmods.go.gomod.modfile import ModFile
 
 ALL_KINDS = frozenset(FileKind)
 

@@ -5,23 +5,23 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import printable
 from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.report.failures import MAX_SOURCES
 from p2pmods.cli.report.session_progress import SessionProgressText
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import live_text
-from p2pmods.errors import printable
-from p2pmods.gocmd.run_go import find_real_go
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.paths import is_toolchain
+from p2pmods.go.gocmd.run_go import find_real_go
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.paths import is_toolchain
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.base.reports.sessions import FailedDownload, SessionReport
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.cli.modules.get_plan import GetPlan
-    from p2pmods.reports.sessions import FailedDownload, SessionReport
 
 _REQUIRED_SUFFIXES: Final = (".mod", ".zip")
 _NO_PACKAGE: Final = "does not contain package"

@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from p2pmods.base.errors import SourceError, UserError, describe_error, printable
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.errors import SourceError, UserError, describe_error, printable
-from p2pmods.gomod.module import FileKind
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.sources.upstream.file_url import is_read_failure
+from p2pmods.sources.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.store.files.manifests import manifest_name
-from p2pmods.upstream.file_url import is_read_failure
-from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.base.reports.modules import ImportPlanReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.modules.import_sources import ImportSource, SourceFile
-    from p2pmods.reports.modules import ImportPlanReport
 
 MAX_CONCURRENT_COPIES: Final = 8
 MAX_ROUNDS: Final = 32  # Far more than the record, and a partial and a full tile on each level of the tree.

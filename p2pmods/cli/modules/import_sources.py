@@ -17,18 +17,26 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import (
+    InvalidPath,
+    InvalidVersion,
+    SourceError,
+    UsageError,
+    UserError,
+    describe_error,
+    printable,
+)
 from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.config.bucket_url import parse_bucket_url
-from p2pmods.errors import InvalidPath, InvalidVersion, SourceError, UsageError, UserError, describe_error, printable
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
+from p2pmods.sources.upstream.file_url import fetch_from_directory, file_path
 from p2pmods.store.datadir.layout import VERSIONS_DIR
-from p2pmods.upstream.file_url import fetch_from_directory, file_path
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
 
-    from p2pmods.upstream.limits import ResourceKind
-    from p2pmods.upstream.sink import Sink
+    from p2pmods.sources.upstream.limits import ResourceKind
+    from p2pmods.sources.upstream.sink import Sink
 
     OnFailure = Callable[[str, str], None]  # takes a file name and the reason
 
@@ -126,7 +134,7 @@ class BucketSource:
     root = None
 
     def __init__(self, url: str) -> None:
-        from p2pmods.bucket.client import Bucket
+        from p2pmods.sources.bucket.client import Bucket
 
         self._bucket = Bucket(url)
         self.name = url
@@ -153,7 +161,7 @@ class BucketSource:
             raise self._failure(error) from error
 
     def _failure(self, error: SourceError) -> UserError:
-        from p2pmods.bucket.client import InvalidKey
+        from p2pmods.sources.bucket.client import InvalidKey
 
         is_bad_key = isinstance(error, InvalidKey)
         advice = "delete that object" if is_bad_key else "check the URL, the endpoint and the credentials"

@@ -8,20 +8,20 @@ import zipfile
 from contextlib import contextmanager
 from typing import IO, TYPE_CHECKING, Final
 
-from p2pmods.errors import InvalidPath, InvalidVersion, UserError, ZipRefused, ZipTooLarge, printable
-from p2pmods.gomod import semver
-from p2pmods.gomod.modfile import MAX_GO_MOD, ModFile, parse_go_mod
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.paths import split_path_version
-from p2pmods.gomod.semver import is_pseudo_version
-from p2pmods.gomod.zipcheck import MAX_UNPACKED
-from p2pmods.gomod.zipfiles import choose_files
+from p2pmods.base.errors import InvalidPath, InvalidVersion, UserError, ZipRefused, ZipTooLarge, printable
+from p2pmods.go.gomod import semver
+from p2pmods.go.gomod.modfile import MAX_GO_MOD, ModFile, parse_go_mod
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.paths import split_path_version
+from p2pmods.go.gomod.semver import is_pseudo_version
+from p2pmods.go.gomod.zipcheck import MAX_UNPACKED
+from p2pmods.go.gomod.zipfiles import choose_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.cli.modules.source_tree import ModuleTree
-    from p2pmods.gomod.zipfiles import SourceFile
+    from p2pmods.go.gomod.zipfiles import SourceFile
 
 CHUNK_SIZE: Final = 256 << 10  # Bytes that are compressed at a time.
 _GO_MOD: Final = b"go.mod"

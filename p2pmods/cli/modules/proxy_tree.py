@@ -13,9 +13,9 @@ import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from p2pmods.errors import UserError, describe_error, printable
+from p2pmods.base.errors import UserError, describe_error, printable
+from p2pmods.base.system.files import open_file
 from p2pmods.store.datadir import fs
-from p2pmods.system.files import open_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

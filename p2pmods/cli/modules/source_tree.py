@@ -11,14 +11,14 @@ import time
 from contextlib import contextmanager
 from typing import IO, TYPE_CHECKING, Final, Protocol
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.system.files import open_for_reading
+from p2pmods.base.system.programs import invocation
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import plural
-from p2pmods.errors import UserError, printable
-from p2pmods.gomod.paths import split_path_version
-from p2pmods.gomod.semver import pseudo_version_base
-from p2pmods.gomod.zipfiles import SourceFile
-from p2pmods.system.files import open_for_reading
-from p2pmods.system.programs import invocation
+from p2pmods.go.gomod.paths import split_path_version
+from p2pmods.go.gomod.semver import pseudo_version_base
+from p2pmods.go.gomod.zipfiles import SourceFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.semver import is_valid
+from p2pmods.base.errors import InvalidPath, InvalidVersion, UsageError, printable
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.semver import is_valid
 
 LATEST: Final = "latest"
 _SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)

@@ -8,16 +8,16 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import printable
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.cli.terminal.output import FailureLine, plural
-from p2pmods.errors import printable
-from p2pmods.ingest.fetch_result import FailureVerdict
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import quoted, suggest
+from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from p2pmods.reports.sessions import FailedDownload
+    from p2pmods.base.reports.sessions import FailedDownload
 
 MAX_CAUSES: Final = 6  # Maximum number of distinct causes that a report explains.
 MAX_SOURCES: Final = 5  # Maximum number of sources listed for one cause.

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.logs import CLEAR_LINE, BestEffortStream
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.report.mesh import all_peers, online_peers, peer_names_text, seed_text
 from p2pmods.cli.terminal.output import cached_text, plural, size, upstream_text
-from p2pmods.logs import CLEAR_LINE, BestEffortStream
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from p2pmods.node import Node
-    from p2pmods.reports.status import StatusReport
+    from p2pmods.base.reports.status import StatusReport
+    from p2pmods.node.handle import Node
 
 UPDATE_INTERVAL: Final = 1.0  # Seconds between updates.
 MAX_COUNTING_SHARE: Final = 0.1  # Largest fraction of the time that may be spent counting cached modules.

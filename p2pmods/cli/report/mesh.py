@@ -8,23 +8,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import printable, printable_problem
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural
 from p2pmods.config.machine_labels import read_names, short_id, with_names
-from p2pmods.control.health import UNREACHABLE_PEER_HINT, team_problem
-from p2pmods.control.verdict import PUBLIC as PUBLIC
-from p2pmods.control.verdict import teams
-from p2pmods.errors import printable, printable_problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.health import UNREACHABLE_PEER_HINT, team_problem
+from p2pmods.node.control.verdict import PUBLIC as PUBLIC
+from p2pmods.node.control.verdict import teams
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from p2pmods.problems import Problem
-    from p2pmods.reports.common import SourceReport
-    from p2pmods.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport, SwarmMember, SwarmReport
-    from p2pmods.reports.status import StatusReport
-    from p2pmods.reports.team import TeamMember
+    from p2pmods.base.problems import Problem
+    from p2pmods.base.reports.common import SourceReport
+    from p2pmods.base.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport, SwarmMember, SwarmReport
+    from p2pmods.base.reports.status import StatusReport
+    from p2pmods.base.reports.team import TeamMember
 
 MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")

@@ -7,9 +7,9 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, printable
 from p2pmods.cli.terminal.output import echo_err
 from p2pmods.cli.terminal.progress import PROGRESS_INTERVAL
-from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 @contextlib.contextmanager
 def reporting_outage(session: ProxySession) -> Iterator[None]:
     """Print the node's outage message as soon as it detects an outage during the block."""
-    from p2pmods.logs import CLEAR_LINE, may_rewrite_lines
+    from p2pmods.base.logs import CLEAR_LINE, may_rewrite_lines
 
     ended = threading.Event()
 

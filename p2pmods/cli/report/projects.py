@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
-from p2pmods.errors import printable
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from p2pmods.reports.projects import ProjectReport, ProjectsReport, ProjectsSummary, ReplicationReport
+    from p2pmods.base.reports.projects import ProjectReport, ProjectsReport, ProjectsSummary, ReplicationReport
 
 
 def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:

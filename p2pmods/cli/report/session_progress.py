@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError, printable
 from p2pmods.cli.terminal.output import duration, plural, size
-from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
     from p2pmods.cli.client.sessions import ProxySession

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import printable
 from p2pmods.cli.report.failures import failure_lines, missing_text
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import FailureLine, duration, plural, size
-from p2pmods.errors import printable
 
 if TYPE_CHECKING:
-    from p2pmods.reports.sessions import DownloadSummary, FailedDownload, FileCounts, ProviderCounts, SessionReport
+    from p2pmods.base.reports.sessions import (
+        DownloadSummary,
+        FailedDownload,
+        FileCounts,
+        ProviderCounts,
+        SessionReport,
+    )
 
 __all__ = ["missing_text", "sources_text", "summary", "summary_lines"]
 
@@ -54,7 +60,7 @@ def summary_lines(
 
 def _missing(report: SessionReport) -> list[FailedDownload]:
     """Return the report's failures. An older node also lists some of the path prefixes that `go` probed."""
-    from p2pmods.fetch.probe_failure_filter import find_probes
+    from p2pmods.proxy.fetch.probe_failure_filter import find_probes
 
     missing = report["missing"]
     probes = (

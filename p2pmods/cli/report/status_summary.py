@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import printable
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.report.mesh import (
     all_peers,
     mesh_off_reason,
@@ -25,12 +27,10 @@ from p2pmods.cli.terminal.output import (
     size,
     table,
 )
-from p2pmods.control.verdict import teams
-from p2pmods.errors import printable
-from p2pmods.suggested_commands import suggest
+from p2pmods.node.control.verdict import teams
 
 if TYPE_CHECKING:
-    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, HttpsReport, StatusReport
+    from p2pmods.base.reports.status import AttentionItem, BucketReport, GoReport, HttpsReport, StatusReport
 
 MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
 MAX_PATTERNS_LENGTH: Final = 60

@@ -10,6 +10,7 @@ import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.service.log_file import start_failure
@@ -17,7 +18,6 @@ from p2pmods.cli.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, 
 from p2pmods.cli.service.settings import find_restarter, saved_settings, settings_for, start_record
 from p2pmods.config.off_record import is_off
 from p2pmods.config.values import Address
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path

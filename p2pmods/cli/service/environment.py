@@ -12,8 +12,8 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -15,6 +15,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from p2pmods.base.errors import UserError, problem_of
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
@@ -42,18 +45,15 @@ from p2pmods.config.docker import host_to_hold
 from p2pmods.config.off_record import is_off
 from p2pmods.config.settings import PREFIX
 from p2pmods.config.setup_record import strict_token
-from p2pmods.errors import UserError, problem_of
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
+    from p2pmods.base.problems import Problem
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
-    from p2pmods.problems import Problem
 
 START_TIMEOUT: Final = 20.0  # Seconds in which a service manager's node must lock the data directory.
 STOP_TIMEOUT: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).

@@ -10,12 +10,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError, problem_of
+from p2pmods.base.problems import Problem
+from p2pmods.base.system.accounts import own_account
+from p2pmods.base.system.files import read_regular, write_atomic
 from p2pmods.cli.service.settings import saved_settings, settings_file, settings_for
 from p2pmods.config.setup_record import strict_token
-from p2pmods.errors import UserError, problem_of
-from p2pmods.problems import Problem
-from p2pmods.system.accounts import own_account
-from p2pmods.system.files import read_regular, write_atomic
 
 if TYPE_CHECKING:
     from p2pmods.cli.rollback import Rollback

@@ -20,16 +20,16 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TextIO
 from xml.parsers.expat import ExpatError
 from xml.sax.saxutils import escape
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.httpd.inherited import LAUNCHD_SOCKET_NAME
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system import macos
+from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
+from p2pmods.base.system.programs import invocation, look_path, windows_program
 from p2pmods.cli.service import restarter
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
 from p2pmods.cli.service.settings import find_restarter, saved_settings, settings_file, start_record
 from p2pmods.config.data_directory import make_data_directory
-from p2pmods.errors import UserError, printable
-from p2pmods.httpd.inherited import LAUNCHD_SOCKET_NAME
-from p2pmods.suggested_commands import suggest
-from p2pmods.system import macos
-from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
-from p2pmods.system.programs import invocation, look_path, windows_program
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -14,6 +14,9 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.errors import StoreError, UserError, printable
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import read_json
 from p2pmods.cli.service.environment import STALE_VARIABLES, environment_to_save, with_saved, without_settings
 from p2pmods.cli.service.log_file import LOG_FILE, open_log
 from p2pmods.cli.service.restarter import ARGUMENTS, StartRecord
@@ -23,9 +26,6 @@ from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.settings import BY_KEY, PREFIX
 from p2pmods.config.sources import from_environment, from_flags, parse_raw_value, user_config_file
 from p2pmods.config.values import Address
-from p2pmods.errors import StoreError, UserError, printable
-from p2pmods.suggested_commands import suggest
-from p2pmods.system.state_files import read_json
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

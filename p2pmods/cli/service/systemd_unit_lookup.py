@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from p2pmods.base.errors import UserError, printable
+from p2pmods.base.system.files import read_regular
+from p2pmods.base.system.onefile import launcher_pid
 from p2pmods.config.data_directory import read_node_json
-from p2pmods.errors import UserError, printable
 from p2pmods.store.datadir.lifecycle import is_locked
-from p2pmods.system.files import read_regular
-from p2pmods.system.onefile import launcher_pid
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 MAX_UNIT_SIZE: Final = 64 << 10  # bytes

@@ -12,15 +12,15 @@ import time
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from p2pmods.errors import UsageError, UserError, printable_problem
-from p2pmods.problems import Problem
-from p2pmods.suggested_commands import suggest
-from p2pmods.util.redact import redact_urls
+from p2pmods.base.errors import UsageError, UserError, printable_problem
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.util.redact import redact_urls
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from p2pmods.reports.status import CacheReport, UpstreamReport, UsageReport
+    from p2pmods.base.reports.status import CacheReport, UpstreamReport, UsageReport
 
 MAX_LINE: Final = 4096  # Characters in a printed line. An invite can take 3,500.
 _RED: Final = "\x1b[31m"

@@ -15,7 +15,7 @@ from p2pmods.cli.terminal.output import duration, plural, terminal_width
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
 
 PROGRESS_DELAY: Final = 0.5  # Seconds that a wait may last before progress is shown.
 PROGRESS_INTERVAL: Final = 0.5  # Seconds between updates.
@@ -33,12 +33,12 @@ class CursorLine:
     """A StatusLine on the cursor's line, for use while no other program writes to the terminal."""
 
     def __init__(self) -> None:
-        from p2pmods.logs import BestEffortStream
+        from p2pmods.base.logs import BestEffortStream
 
         self._stderr = BestEffortStream(sys.stderr)
 
     def show(self, text: str) -> None:
-        from p2pmods.logs import CLEAR_LINE
+        from p2pmods.base.logs import CLEAR_LINE
 
         self._stderr.write(f"{CLEAR_LINE}{text[: (terminal_width(sys.stderr) or 80) - 1]}")
         self._stderr.flush()
@@ -56,7 +56,7 @@ def live_text(
     The line appears after `delay` seconds, and an empty text hides it. `text` is called in a separate thread, so it
     may block.
     """
-    from p2pmods.logs import may_rewrite_lines
+    from p2pmods.base.logs import may_rewrite_lines
 
     if not may_rewrite_lines():
         yield
@@ -96,7 +96,7 @@ def progress(label: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey
 
     Yields a function to call with each file that is done.
     """
-    from p2pmods.logs import may_rewrite_lines
+    from p2pmods.base.logs import may_rewrite_lines
 
     if not may_rewrite_lines():
         yield lambda _: None

@@ -12,7 +12,7 @@ import os
 import sys
 from typing import Final
 
-from p2pmods.logs import BestEffortStream
+from p2pmods.base.logs import BestEffortStream
 
 DEFAULT_SIZE: Final = os.terminal_size((80, 24))  # Assumed for a terminal that does not report its size.
 MIN_ROWS: Final = 5

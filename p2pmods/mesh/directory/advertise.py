@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import call_soon, error_boundary
-from p2pmods.errors import StoreError
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.base.concurrency.supervision import call_soon, error_boundary
+from p2pmods.base.errors import StoreError
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.messages import Holding
-from p2pmods.trust.evidence import SourceKind
-from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

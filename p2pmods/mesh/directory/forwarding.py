@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.directory.messages import Claim, ForwardToHome, Lookup
 from p2pmods.protocol.transfer.messages import MAX_METADATA_BODY, GetMetadata
 from p2pmods.protocol.wire.codec import decode, encode

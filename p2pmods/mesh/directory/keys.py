@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import InvalidVersion
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import InvalidVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm

@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.deadlines import seconds_until
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.race import DEFAULT_HEAD_START
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.concurrency.deadlines import seconds_until
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.receiver import read_metadata
@@ -33,7 +34,6 @@ from p2pmods.protocol.transfer.messages import (
     MetadataHead,
     unpack_metadata,
 )
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

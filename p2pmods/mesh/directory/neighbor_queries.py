@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.race import DEFAULT_HEAD_START
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, PeerError
-from p2pmods.gomod.paths import check_path
-from p2pmods.gomod.version_list import sort_versions
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import InvalidPath, InvalidVersion, MalformedData, PeerError
+from p2pmods.go.gomod.paths import check_path
+from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.transfer.messages import (
     MAX_VERSIONS,
@@ -28,12 +28,12 @@ from p2pmods.protocol.transfer.messages import (
     ManifestReply,
     Versions,
 )
-from p2pmods.trust.manifest import open_manifest
+from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.search.holders import Holders

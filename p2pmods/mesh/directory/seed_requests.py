@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.backoff import Backoff, FailureLog
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import PeerError
+from p2pmods.base.concurrency.backoff import Backoff, FailureLog
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.protocol.directory.messages import MAX_NAME, MAX_REPLICATE_FILES, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
@@ -23,7 +23,7 @@ from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy

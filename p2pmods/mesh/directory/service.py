@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.deadlines import seconds_until
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.errors import MalformedData, P2pmodsError, PeerError
+from p2pmods.base.concurrency.deadlines import seconds_until
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.errors import MalformedData, P2pmodsError, PeerError
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
 from p2pmods.protocol.directory.home_selection import LINK_SETUP_TIMEOUT
 from p2pmods.protocol.directory.messages import (
@@ -45,7 +45,7 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.directory.forwarding import DirectorForwarding
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links

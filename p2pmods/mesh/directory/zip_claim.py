@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.deadlines import seconds_until
-from p2pmods.errors import PeerError
+from p2pmods.base.concurrency.deadlines import seconds_until
+from p2pmods.base.errors import PeerError
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.claimant import (
     CancelTransfers,
@@ -33,12 +33,12 @@ from p2pmods.protocol.directory.claimant import (
 from p2pmods.protocol.directory.home_selection import ClaimContext, WantedZip
 from p2pmods.protocol.directory.messages import FAILED as GIVEN_UP
 from p2pmods.protocol.directory.messages import NO_UPSTREAM, Capabilities, Holding, Stop
-from p2pmods.upstream.errors import Unreachable
+from p2pmods.sources.upstream.errors import Unreachable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.directory.service import DirectoryClient
     from p2pmods.mesh.transfer.streaming_gate import StreamingGate
     from p2pmods.protocol.identity.swarm import Swarm

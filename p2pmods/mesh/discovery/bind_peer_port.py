@@ -8,11 +8,11 @@ import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.values import PEER_PORT, Address
-from p2pmods.errors import UserError
 from p2pmods.store.datadir import fs
-from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

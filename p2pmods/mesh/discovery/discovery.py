@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.errors import P2pmodsError, PeerError
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.values import PEER_PORT, TEAM_PORT, Address
-from p2pmods.errors import P2pmodsError, PeerError
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.upstream.net.dial import interleaved
-from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.sources.upstream.net.dial import interleaved
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable

@@ -15,7 +15,7 @@ import structlog
 import trio
 
 from p2pmods.config.values import Address
-from p2pmods.upstream.net.dial import NameResolver
+from p2pmods.sources.upstream.net.dial import NameResolver
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

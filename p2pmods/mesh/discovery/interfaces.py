@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 import ifaddr
 import psutil
 
+from p2pmods.base.system.files import open_for_reading
 from p2pmods.config.values import Address
 from p2pmods.mesh.discovery.os_adapter_details import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
-from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import structlog
 
-from p2pmods.errors import MalformedData, StoreError
+from p2pmods.base.errors import MalformedData, StoreError
+from p2pmods.base.system.files import open_for_reading
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
 from p2pmods.protocol.membership.messages import check_node_id
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, decode_part, encode_part, part
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

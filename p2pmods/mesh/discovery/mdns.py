@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import call_soon, error_boundary
+from p2pmods.base.concurrency.supervision import call_soon, error_boundary
+from p2pmods.base.errors import MalformedData, describe_error
+from p2pmods.base.system import macos
+from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.config.values import Address
-from p2pmods.errors import MalformedData, describe_error
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
-from p2pmods.system import macos
-from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -12,8 +12,8 @@ import ifaddr
 import structlog
 import trio
 
+from p2pmods.base.system.linux import MachineEvents
 from p2pmods.mesh.discovery.os_adapter_details import windows_adapters
-from p2pmods.system.linux import MachineEvents
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.errors import PeerError
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.dispatch import Dispatcher
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.tls_sockets import SecureSocket, describe_connection_error, peer_node_id

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, race
-from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.errors import PeerError, PeerNotReached
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, race
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.errors import PeerError, PeerNotReached
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout

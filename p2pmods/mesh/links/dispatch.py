@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods.concurrency.supervision import error_boundary, log_internal_error
-from p2pmods.errors import MalformedData, P2pmodsError
+from p2pmods.base.concurrency.supervision import error_boundary, log_internal_error
+from p2pmods.base.errors import MalformedData, P2pmodsError
 from p2pmods.mesh.links.incoming_request import Handler, PeerRequest, RequestLink
 from p2pmods.mesh.links.response import PeerResponse
 from p2pmods.protocol.wire.codec import decode

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.concurrency.ticks import next_tick
-from p2pmods.errors import PeerError, PeerRefused, PeerTimeout
-from p2pmods.httpd.listening import accept_from
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import PeerError, PeerRefused, PeerTimeout
+from p2pmods.base.httpd.listening import accept_from
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.connection import Link, OtherSecret
@@ -34,7 +35,6 @@ from p2pmods.protocol.identity.swarm import PUBLIC
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.outgoing import ReceiveBudget
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     import socket

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.wire.codec import decode
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code, RequestFailed, ResponseArrived
 

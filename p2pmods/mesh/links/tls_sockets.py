@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.errors import MalformedData, PeerError, printable
+from p2pmods.base.errors import MalformedData, PeerError, printable
 from p2pmods.protocol.identity.certificate import Certificate, issue_certificate, node_id_from_certificate
 from p2pmods.protocol.wire.tls import TlsMachine, reject_truncation
 

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, race
-from p2pmods.errors import MalformedData, PeerError, PeerNotReached
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, race
+from p2pmods.base.errors import MalformedData, PeerError, PeerNotReached
+from p2pmods.base.util.token_bucket import PeerRateLimiter
 from p2pmods.mesh.messages import LINKED, NOT_CONNECTED, UNREACHABLE, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint, open_record
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
-from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable

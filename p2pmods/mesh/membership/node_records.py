@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.protocol.identity.records import SEED, Endpoint, SignedRecord, open_record
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.providers import AddressBook

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.deadlines import seconds_until
-from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.base.concurrency.deadlines import seconds_until
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.roles.machine import ASK_TIMEOUT, CROWD_POLL_INTERVAL
 from p2pmods.protocol.roles.messages import DialBack, DialBackReply, LegacyListDirectors, ListDirectors
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.errors import PeerError
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.errors import PeerError
 from p2pmods.protocol.membership.actions import (
     Action,
     AskByLink,
@@ -27,7 +27,7 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.protocol.identity.records import Endpoint

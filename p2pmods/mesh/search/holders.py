@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import PeerError, PeerRefused
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.transfer.messages import WhichByHash
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.bans import PeerBans

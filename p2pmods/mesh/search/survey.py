@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
-from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.protocol.transfer.messages import (
     NOT_HELD,

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
-from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.errors import MalformedData, PeerError
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import ByteSink, read_file
@@ -25,7 +25,7 @@ from p2pmods.protocol.transfer.messages import KINDS, MAX_QUERIED_FILES, FileHea
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.search.holders import Holders

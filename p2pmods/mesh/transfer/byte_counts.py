@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.store.types import FileTraffic
-from p2pmods.util.bounded_dict import BoundedDict
 
 MAX_PEERS: Final = 1024  # peers that are counted separately; the one idle longest is dropped
 

@@ -15,13 +15,13 @@ import trio
 
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
+from p2pmods.sources.upstream.sink import TransferListener
 from p2pmods.store.datadir import fs
-from p2pmods.upstream.sink import TransferListener
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 
 CHUNK_SIZE: Final = 256 << 10  # bytes read at once

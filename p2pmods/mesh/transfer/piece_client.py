@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.uploadable_zips import PieceSource, PieceSources
 from p2pmods.protocol.transfer.bitfield import iter_pieces
@@ -33,7 +33,7 @@ from p2pmods.protocol.transfer.piece_list import PieceList
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.node_records import NodeRecords

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import MalformedData, P2pmodsError, PeerError, StoreError
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import MalformedData, P2pmodsError, PeerError, StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.uploadable_zips import PieceLists, PieceSource, PieceSourceStopped
@@ -30,7 +30,7 @@ from p2pmods.protocol.transfer.upload_slots import UploadSlots
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.node_records import NodeRecords

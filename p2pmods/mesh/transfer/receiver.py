@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import trio
 
-from p2pmods.errors import PeerError, PeerNotReached, PeerRefused
+from p2pmods.base.errors import PeerError, PeerNotReached, PeerRefused
 from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
 from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, ActiveDownload, Holder
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from contextlib import AbstractContextManager
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.transfer.byte_counts import ByteCounts

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Protocol
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
-from p2pmods.gomod.h1 import h1_text
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.errors import P2pmodsError, PeerError, PeerRefused
+from p2pmods.go.gomod.h1 import h1_text
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.protocol.directory.messages import ActiveDownload, Holder
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
@@ -26,7 +26,7 @@ from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Protocol, Self
 import structlog
 import trio
 
-from p2pmods.errors import P2pmodsError, StoreError
-from p2pmods.gomod.h1 import h1_text
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import P2pmodsError, StoreError
+from p2pmods.go.gomod.h1 import h1_text
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.upload_policy import UploadRateLimiter

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.protocol.directory.slow_peer import SlowPeerDetector
 
 if TYPE_CHECKING:

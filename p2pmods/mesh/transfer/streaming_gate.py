@@ -22,15 +22,15 @@ from weakref import WeakMethod
 
 import trio
 
-from p2pmods.trust.evidence import SumdbProof
-from p2pmods.upstream.net.internal_addresses import is_internal_address, is_machine_local_address
+from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_machine_local_address
+from p2pmods.store.trust.evidence import SumdbProof
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.trust.file_verification import ExpectedHash
+    from p2pmods.store.trust.file_verification import ExpectedHash
 
 
 def is_internet_address(server: str, local_addresses: LocalAddresses) -> bool:

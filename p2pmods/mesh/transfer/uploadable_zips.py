@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.concurrency.ticks import next_tick
-from p2pmods.errors import StoreError
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.sharing_policy import SharingPolicy
 
 

@@ -11,6 +11,7 @@ import itertools
 import math
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.advert_log import AdvertLog, LeafHolding
 from p2pmods.protocol.directory.messages import (
@@ -18,7 +19,6 @@ from p2pmods.protocol.directory.messages import (
     AdvertAck,
     Holding,
 )
-from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -11,7 +11,8 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.protocol.directory.messages import (
     MAX_AGE,
     MAX_HOLDERS,
@@ -24,7 +25,6 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.records import SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Died, Event, Joined, Left
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -12,7 +12,7 @@ import heapq
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.base.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

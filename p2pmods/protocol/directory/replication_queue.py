@@ -9,7 +9,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

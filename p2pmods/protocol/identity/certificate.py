@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import id_from_public_key, node_id
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from p2pmods.errors import MalformedData, printable
+from p2pmods.base.errors import MalformedData, printable
 
 SEED_SIZE: Final = 32  # bytes, RFC 8032
 PUBLIC_SIZE: Final = 32  # bytes

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     CACHE_SIZE,
     PUBLIC_SIZE,

@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership.actions import AskByLink, TellByLink
 from p2pmods.protocol.membership.messages import (
@@ -22,8 +24,6 @@ from p2pmods.protocol.membership.messages import (
 )
 from p2pmods.protocol.membership.shared_state import MembershipCore, encoded_size
 from p2pmods.protocol.wire.entropy import sample
-from p2pmods.util.bounded_dict import BoundedDict
-from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.updates import Updates

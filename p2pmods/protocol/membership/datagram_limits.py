@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.util.token_bucket import TokenBucket
+from p2pmods.base.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address

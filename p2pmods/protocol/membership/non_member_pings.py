@@ -8,13 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.actions import Address, DialEndpoint, ProbeByLink
 from p2pmods.protocol.membership.shared_state import MembershipCore, Timer
 from p2pmods.protocol.membership.table import Member
 from p2pmods.protocol.wire.entropy import jitter, sample
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

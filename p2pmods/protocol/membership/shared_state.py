@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.membership.messages import MAX_NEWS, Accusation, News
 from p2pmods.protocol.membership.table import MAX_PER_HOST, MemberTable, OwnIncarnations
 from p2pmods.protocol.membership.timing import IDLE_AFTER, PROBE_INTERVAL

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
+from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.protocol.identity.records import SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, Joined, Left, Outranked, Suspected
 from p2pmods.protocol.membership.director_seats import rank
@@ -12,7 +13,6 @@ from p2pmods.protocol.membership.messages import Accusation, accuse
 from p2pmods.protocol.membership.shared_state import MembershipCore, Timer
 from p2pmods.protocol.membership.table import FormerMember, Member, OfferResult, Suspicion
 from p2pmods.protocol.membership.timing import ALONE_REVIVE_INTERVAL
-from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

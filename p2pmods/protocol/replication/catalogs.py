@@ -13,7 +13,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import check_signature, node_id, public_key_from_id, sign
 from p2pmods.protocol.replication.messages import (
     ID_SIZE,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.protocol.replication.needs import Need
 
 CATALOG_TTL: Final = 30 * 86400  # seconds after its signing for which a catalog is valid

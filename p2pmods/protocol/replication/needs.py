@@ -5,9 +5,9 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, printable
-from p2pmods.gomod.h1 import h1_digest
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import InvalidPath, InvalidVersion, MalformedData, printable
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -10,7 +10,7 @@ import hashlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.membership.director_seats import rank

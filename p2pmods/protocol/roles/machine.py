@@ -28,6 +28,7 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.rendezvous import View, homes
 from p2pmods.protocol.identity.records import DIRECTOR, LONG_UP, MAX_ENDPOINTS, SEED, SERVES_LEAVES, open_record
@@ -43,7 +44,6 @@ from p2pmods.protocol.roles.messages import (
     ListDirectorsReply,
 )
 from p2pmods.protocol.wire.entropy import jitter, sample
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData, P2pmodsError
+from p2pmods.base.errors import MalformedData, P2pmodsError
 from p2pmods.protocol.team.document import MAX_MEMBERS
 from p2pmods.protocol.team.entries import Standing, open_claim
 from p2pmods.protocol.team.messages import NOT_READY, REJECTED

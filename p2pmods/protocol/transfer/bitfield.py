@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -27,7 +27,7 @@ import hashlib
 import math
 from typing import TYPE_CHECKING, Final, Protocol
 
-from p2pmods.errors import MalformedData, PeerError
+from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.transfer.bitfield import first_bits, unpack

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from p2pmods.gomod.zipdirectory import MAX_ZIP
+from p2pmods.go.gomod.zipdirectory import MAX_ZIP
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

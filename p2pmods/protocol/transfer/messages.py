@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from p2pmods.errors import MalformedData
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.zipdirectory import MAX_ZIP
+from p2pmods.base.errors import MalformedData
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.zipdirectory import MAX_ZIP
+from p2pmods.go.sumdb.tile_bundle import MAX_LEVELS
 from p2pmods.protocol.identity.key import SIGNATURE_SIZE
 from p2pmods.protocol.identity.records import MAX_RECORD
 from p2pmods.protocol.wire.codec import (
@@ -30,7 +31,6 @@ from p2pmods.protocol.wire.codec import (
     size,
 )
 from p2pmods.protocol.wire.sumdb_messages import MAX_TREE_SIZE, RecordBundle
-from p2pmods.sumdb.tile_bundle import MAX_LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

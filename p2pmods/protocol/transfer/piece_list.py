@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import check_signature, sign
 from p2pmods.protocol.transfer.messages import (
     HASHES_PER_MESSAGE,

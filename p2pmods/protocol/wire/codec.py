@@ -18,7 +18,7 @@ import attrs
 import msgpack
 from cattrs import Converter
 
-from p2pmods.errors import MalformedData, describe_error
+from p2pmods.base.errors import MalformedData, describe_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized

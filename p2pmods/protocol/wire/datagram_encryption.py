@@ -7,7 +7,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 
 MAX_DATAGRAM: Final = 1200  # bytes after encryption; every IPv6 path carries this without fragmentation
 NONCE_SIZE: Final = 12  # random bytes (RFC 8439)

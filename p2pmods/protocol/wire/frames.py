@@ -14,7 +14,7 @@ import struct
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from p2pmods.errors import WireError, printable
+from p2pmods.base.errors import WireError, printable
 from p2pmods.protocol.wire.codec import MAX_MESSAGE
 
 if TYPE_CHECKING:

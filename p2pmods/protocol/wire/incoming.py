@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from p2pmods.errors import WireError
+from p2pmods.base.errors import WireError
+from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.protocol.wire.events import Code, RequestArrived, RequestCanceled
 from p2pmods.protocol.wire.frames import CODE, CREDIT, LENGTH, UNKNOWN_LENGTH, Frame, FrameKind, encode_text
 from p2pmods.protocol.wire.outbox import MAX_QUEUED_BODY, Outbox
 from p2pmods.protocol.wire.outgoing import MAX_REQUESTS
-from p2pmods.util.token_bucket import TokenBucket
 
 MAX_CREDIT: Final = 16 << 20  # bytes of outstanding credit for one request
 STALL_TIMEOUT: Final = 60.0  # seconds that a body may wait for credit

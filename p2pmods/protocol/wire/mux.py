@@ -13,7 +13,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import WireError
+from p2pmods.base.errors import WireError
 from p2pmods.protocol.wire.events import Broken, Code, Event, GoingAway, NoticeArrived, Opened
 from p2pmods.protocol.wire.frames import LAST_ID, Frame, FrameDecoder, FrameKind, decode_text, encode_text
 from p2pmods.protocol.wire.incoming import IncomingRequests

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import WireError
+from p2pmods.base.errors import WireError
 from p2pmods.protocol.wire.events import BodyEnded, Code, DataArrived, RequestFailed, ResponseArrived
 from p2pmods.protocol.wire.frames import (
     CODE,

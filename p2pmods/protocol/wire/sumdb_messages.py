@@ -10,12 +10,12 @@ from typing import Final
 
 import attrs
 
-from p2pmods.errors import P2pmodsError
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.base.errors import P2pmodsError
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.sumdb.tile_bundle import MAX_LEVELS
+from p2pmods.go.sumdb.tiles import FULL, Tile
+from p2pmods.go.sumdb.tlog import HASH_SIZE
 from p2pmods.protocol.wire.codec import at_most, between, message, part
-from p2pmods.sumdb.tile_bundle import MAX_LEVELS
-from p2pmods.sumdb.tiles import FULL, Tile
-from p2pmods.sumdb.tlog import HASH_SIZE
 
 MAX_NAME: Final = 256  # characters in a database's name
 MAX_PATH: Final = 1024  # characters
@@ -23,7 +23,7 @@ MAX_VERSION: Final = 256  # characters
 MAX_TEXT: Final = 8 << 10  # bytes in a record, which is two go.sum lines
 MAX_NOTE: Final = 16 << 10  # bytes in a signed tree head: 200 with the database's signature, 3,500 with others
 # Tiles in one response: a chain each for the record, the requester's tree head and the responder's. See
-# `p2pmods/sumdb/tile_bundle.py`.
+# `p2pmods/go/sumdb/tile_bundle.py`.
 MAX_TILES: Final = 3 * MAX_LEVELS
 MAX_TREE_SIZE: Final = (1 << 63) - 1  # records in a tree
 

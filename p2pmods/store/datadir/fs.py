@@ -13,17 +13,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from p2pmods.errors import StoreError, printable
-from p2pmods.system.files import fallback_directory as fallback_directory
-from p2pmods.system.files import is_private_directory as is_private_directory
-from p2pmods.system.files import open_file
-from p2pmods.system.files import pread as pread
-from p2pmods.system.files import pwrite as pwrite
-from p2pmods.system.files import rename as rename
-from p2pmods.system.files import sync as sync
-from p2pmods.system.files import sync_directory as sync_directory
-from p2pmods.system.files import unlink as unlink
-from p2pmods.system.files import write_atomic as write_atomic
+from p2pmods.base.errors import StoreError, printable
+from p2pmods.base.system.files import fallback_directory as fallback_directory
+from p2pmods.base.system.files import is_private_directory as is_private_directory
+from p2pmods.base.system.files import open_file
+from p2pmods.base.system.files import pread as pread
+from p2pmods.base.system.files import pwrite as pwrite
+from p2pmods.base.system.files import rename as rename
+from p2pmods.base.system.files import sync as sync
+from p2pmods.base.system.files import sync_directory as sync_directory
+from p2pmods.base.system.files import unlink as unlink
+from p2pmods.base.system.files import write_atomic as write_atomic
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData, StoreError
+from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from p2pmods.store.datadir import fs
 

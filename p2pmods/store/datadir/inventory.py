@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.module import FileKind
+from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.recovery import walk
 

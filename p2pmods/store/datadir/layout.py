@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import InvalidPath, InvalidVersion
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, unescape_path, unescape_version
+from p2pmods.base.errors import InvalidPath, InvalidVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, unescape_path, unescape_version
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

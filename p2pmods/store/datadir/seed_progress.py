@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

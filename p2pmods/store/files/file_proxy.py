@@ -16,12 +16,12 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.info import format_info, synthesize_info
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.version_list import format_list, latest, sort_versions
+from p2pmods.go.gomod.info import format_info, synthesize_info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.version_list import format_list, latest, sort_versions
 from p2pmods.store.datadir import fs
+from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.types import CachedVersion, StoredFile
-from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
     import os

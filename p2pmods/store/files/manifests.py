@@ -6,11 +6,11 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import MalformedData
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import MalformedData
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.sumdb.note import MAX_NOTE
 from p2pmods.store.datadir import fs
-from p2pmods.sumdb.note import MAX_NOTE
-from p2pmods.trust.manifest import SignedManifest, open_manifest
+from p2pmods.store.trust.manifest import SignedManifest, open_manifest
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -23,7 +23,7 @@ from p2pmods.store.datadir import fs
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.limits import StoreLimits
 

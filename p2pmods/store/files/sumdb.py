@@ -33,22 +33,22 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.concurrency.supervision import stop_if_cancelled
-from p2pmods.errors import MalformedData, StoreError, SumdbSecurityError, printable
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.errors import MalformedData, StoreError, SumdbSecurityError, printable
+from p2pmods.base.system.files import sync_directory, write_atomic
+from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.go.sumdb.note import MAX_NOTE, Verifier
+from p2pmods.go.sumdb.record_dating import MAX_GROWTH, LogGrowth, format_growth, parse_growth
+from p2pmods.go.sumdb.records import MAX_LOOKUP, lookup_path
+from p2pmods.go.sumdb.tiles import FULL, Tile
+from p2pmods.go.sumdb.tlog import HASH_SIZE, TreeHead, open_head
 from p2pmods.store.datadir import fs
 from p2pmods.store.free_space import is_low_on_space
-from p2pmods.sumdb.note import MAX_NOTE, Verifier
-from p2pmods.sumdb.record_dating import MAX_GROWTH, LogGrowth, format_growth, parse_growth
-from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
-from p2pmods.sumdb.tiles import FULL, Tile
-from p2pmods.sumdb.tlog import HASH_SIZE, TreeHead, open_head
-from p2pmods.system.files import sync_directory, write_atomic
-from p2pmods.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
 
 
 # Bytes to read first. Few files are larger, and allocating `limit` bytes for every read would be slower.

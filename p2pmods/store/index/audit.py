@@ -27,16 +27,16 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.store.datadir import fs
-from p2pmods.trust.evidence import Source, evidence_to_json, source_to_json
-from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.store.trust.evidence import Source, evidence_to_json, source_to_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.gomod.module import FileKey, ModuleVersion
-    from p2pmods.reports.modules import EvidenceReport
+    from p2pmods.base.reports.modules import EvidenceReport
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.store.types import StoredFile
 
 OLD_LOG_NAME: Final = "audit.old.jsonl"

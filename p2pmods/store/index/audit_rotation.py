@@ -10,7 +10,8 @@ import os
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.audit import (
     TOKEN_CHANGES,
@@ -22,7 +23,6 @@ from p2pmods.store.index.audit import (
     refusal_line,
     upload_line,
 )
-from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

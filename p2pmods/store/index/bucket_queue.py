@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.module import FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.store.index.database import decoding
 
 if TYPE_CHECKING:

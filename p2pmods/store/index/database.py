@@ -31,11 +31,11 @@ import zlib
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from p2pmods.concurrency.supervision import stop_if_cancelled
-from p2pmods.errors import P2pmodsError, StoreError
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.errors import P2pmodsError, StoreError
+from p2pmods.base.system.files import rename
 from p2pmods.store.datadir import fs
 from p2pmods.store.types import FILE_COLUMNS
-from p2pmods.system.files import rename
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence

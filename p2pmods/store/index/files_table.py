@@ -5,10 +5,10 @@ from __future__ import annotations
 import itertools
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.index.database import CREATE_DELTAS_TABLE, CorruptIndex, Database, Row, decoding, row_checksum
+from p2pmods.store.trust.evidence import Delta, SourceKind
 from p2pmods.store.types import FILE_COLUMNS, StoredFile, StoredZip, Usage
-from p2pmods.trust.evidence import Delta, SourceKind
 
 if TYPE_CHECKING:
     import sqlite3

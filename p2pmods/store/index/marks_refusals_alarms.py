@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import Mark, Marks, MarkState
+from p2pmods.config.policy.marks import Mark, Marks, MarkState
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.index.database import CREATE_PINNED_TABLE, CorruptIndex, Database, row_checksum
+from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.types import Alarm, RefusedFile
-from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
     import sqlite3

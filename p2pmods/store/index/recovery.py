@@ -13,15 +13,15 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.errors import P2pmodsError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import Mark, MarkState
+from p2pmods.base.errors import P2pmodsError
+from p2pmods.config.policy.marks import Mark, MarkState
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir.layout import VERSIONS_DIR, Layout, parse_names
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.files_table import put_row
 from p2pmods.store.index.marks_refusals_alarms import put_alarm, put_mark, put_refusal
+from p2pmods.store.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 from p2pmods.store.types import Alarm, RefusedFile, StoredFile
-from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 
 if TYPE_CHECKING:
     import sqlite3

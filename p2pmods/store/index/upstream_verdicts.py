@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from p2pmods.errors import StoreError
+from p2pmods.base.errors import StoreError
 from p2pmods.store.index.database import CREATE_VERDICTS_TABLE
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Callable
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.store.index.database import Database
     from p2pmods.store.limits import StoreLimits
 

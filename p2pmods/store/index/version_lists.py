@@ -9,11 +9,11 @@ from __future__ import annotations
 import zlib
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.errors import StoreError
-from p2pmods.gomod.version_list import latest
+from p2pmods.base.errors import StoreError
+from p2pmods.go.gomod.version_list import latest
 from p2pmods.store.index.database import CorruptIndex, Database, Row, row_checksum
+from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.types import SavedResponse
-from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
     import sqlite3

@@ -7,8 +7,8 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from simulations.bench.children import Child

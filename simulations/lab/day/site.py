@@ -16,8 +16,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
-from p2pmods.system.programs import look_path
+from p2pmods.base.system.programs import look_path
+from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
 from p2pmods.version import STAMP_FILE, find_version
 from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage

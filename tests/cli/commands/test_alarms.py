@@ -10,14 +10,14 @@ from unittest.mock import ANY
 
 import pytest
 
-from p2pmods.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
+from p2pmods.base.errors import StoreError
 from p2pmods.cli.client.control_api import NodeRefused
-from p2pmods.errors import StoreError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
+from p2pmods.store.trust.evidence import Source, SourceKind, SumdbProof
 from p2pmods.store.types import Alarm
-from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
 from tests.cli.reports import is_one_error, row, squeezed
 from tests.cli.runner import CommandResult, p2pmods_in_process
 

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 import psutil
 import pytest
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.lifecycle import plan_service, remove_service, start_service
 from p2pmods.cli.service.managers import service_manager
 from p2pmods.cli.service.settings import saved_settings, settings_file
-from p2pmods.errors import UserError
 from tests.cli.runner import is_one_error, p2pmods_in_process
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from p2pmods.cli.commands.build_cache import turn_on
 from p2pmods.cli.go import trimpath
 from p2pmods.cli.rollback import Rollback
 from p2pmods.config.build_cache_switch import is_on
-from tests.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
+from tests.builds.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import p2pmods, p2pmods_in_process
 from tests.world import open_cluster, open_world
 

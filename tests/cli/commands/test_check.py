@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from p2pmods.base.errors import UserError
+from p2pmods.builds.projects import required_files
+from p2pmods.builds.projects.required_files import find_required_files
 from p2pmods.cli.commands import check as check_command
-from p2pmods.errors import UserError
-from p2pmods.gocmd.project import find_go_files
-from p2pmods.gomod.module import FileKind
-from p2pmods.projects import required_files
-from p2pmods.projects.required_files import find_required_files
+from p2pmods.go.gocmd.project import find_go_files
+from p2pmods.go.gomod.module import FileKind
 from p2pmods.testing.sumdb import ForkableLog
 from tests.cli.module_files import ModuleFiles, contents
 from tests.scripts import script

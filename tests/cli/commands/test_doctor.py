@@ -16,6 +16,7 @@ import pytest
 import trio
 
 from p2pmods import __version__
+from p2pmods.base.system.files import network_file_system_type
 from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.commands.doctor import check_goproxy, merge
 from p2pmods.cli.doctor import disk_checks
@@ -27,10 +28,9 @@ from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
-from p2pmods.control.health import Finding, Severity, find_problems, settings_report
-from p2pmods.control.verdict import go_report
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.system.files import network_file_system_type
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.health import Finding, Severity, find_problems, settings_report
+from p2pmods.node.control.verdict import go_report
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 from tests.config.teams import write_joined_swarms

@@ -15,18 +15,18 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.base.errors import UserError
+from p2pmods.builds.replication.team import read_catalogs, write_catalogs
 from p2pmods.cli.commands import on_off
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.cli.service.managers import Background, Systemd
 from p2pmods.cli.service.settings import saved_settings
 from p2pmods.config.joined_swarms import read_joined_swarms
-from p2pmods.errors import UserError
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE
 from p2pmods.protocol.replication.needs import Need
-from p2pmods.replication.team import read_catalogs, write_catalogs
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.commands.test_init import machine  # noqa: F401 - a fixture
 from tests.cli.world import COLOR, GREET, NEWER

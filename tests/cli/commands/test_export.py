@@ -14,14 +14,14 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.cli.commands.import_ import BATCH_SIZE, Totals
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.files.manifests import manifest_name
+from p2pmods.store.trust.manifest import Manifest, sign_manifest
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.trust.manifest import Manifest, sign_manifest
 from tests.cli.module_files import contents
 from tests.cli.world import COLOR, GREET, NEWER, World
-from tests.fetch.test_upstream_block_check import MALWARE
+from tests.proxy.fetch.test_upstream_block_check import MALWARE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

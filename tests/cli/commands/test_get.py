@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from p2pmods.base.logs import CLEAR_LINE
 from p2pmods.cli.commands import get as get_command
-from p2pmods.logs import CLEAR_LINE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -98,7 +98,7 @@ def test_terminal_shows_download_progress_until_done(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
-    monkeypatch.setattr("p2pmods.logs.may_rewrite_lines", lambda: True)
+    monkeypatch.setattr("p2pmods.base.logs.may_rewrite_lines", lambda: True)
     get_command.get({}, ["example.com/a@v1.0.0"], as_json=True)
     shown = capsys.readouterr().err.split(CLEAR_LINE)
     assert [text for text in shown if " of " in text] == [f"downloading: {done} of 1 module" for done in range(2)]

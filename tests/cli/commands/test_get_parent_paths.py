@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.policy.marks import MarkState
-from p2pmods.system import file_watch
+from p2pmods.base.system import file_watch
+from p2pmods.config.policy.marks import MarkState
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.commands.test_refusal_table import NOTICE, Machine
 from tests.world import quick_zip, zip_h1

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.system import file_watch
+from p2pmods.base.system import file_watch
 from tests.cli.commands.test_refusal_table import Machine
 
 if TYPE_CHECKING:

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.system import macos
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.commands import init
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.cli.service.managers import Background
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
-from p2pmods.errors import UserError
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.system import macos
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from simulations.virtual.git_repos import GitHost
 from tests.cli.runner import is_one_error, p2pmods
 from tests.cli.world import World
@@ -183,7 +183,7 @@ async def test_bad_input_changes_nothing(
 
 
 async def test_missing_go_changes_nothing(machine: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.gocmd.run_go._packaged_go", lambda: None)
+    monkeypatch.setattr("p2pmods.go.gocmd.run_go._packaged_go", lambda: None)
     ann = machine()
     done = await ann.run("init", "office", "--yes", PATH=str(ann.world.home / "bin"))
     assert (done.status, is_one_error(done.err), "install Go" in done.err) == (1, True, True)

@@ -17,11 +17,11 @@ import pytest
 import trio
 
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.limits import ProofLimits
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.proxy.ingest.limits import ProofLimits
+from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream_faults import late
-from p2pmods.trust.evidence import SourceKind
 from tests.cli.reports import is_one_error, row
 from tests.cli.world import COLOR, GREET, NEWER, World, read_until
 from tests.polling import wait_until

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.h1 import hash_go_mod
 from tests.cli.runner import CommandResult, p2pmods, p2pmods_in_process
 from tests.world import WIDGET, zip_h1
 

@@ -12,11 +12,11 @@ import trio
 
 from p2pmods.config.joined_swarms import format_invite
 from simulations.virtual.git_repos import GitHost
+from tests.builds.projects.samples import write_files
 from tests.cli.commands.test_init import SECRET, TEAM, impatient, machine  # noqa: F401 - fixtures
 from tests.cli.runner import is_one_error
 from tests.cli.world import COLOR, GREET, NEWER, World
 from tests.polling import wait_until
-from tests.projects.samples import write_files
 from tests.scripts import require_git
 
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
-from p2pmods.errors import UserError
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.zipcheck import check_module_zip
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import World, read_until
 from tests.scripts import require_git

@@ -14,18 +14,18 @@ import pytest
 import structlog.testing
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.burst_detector import BurstDetector
-from p2pmods.policy.marks import MarkState
+from p2pmods.base.system import file_watch
+from p2pmods.config.policy.marks import MarkState
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.transfer.messages import MOD, GetMetadata
-from p2pmods.system import file_watch
+from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.testing import upstream_faults as faults
-from tests.bucket.test_private_modules import SECRET, upload
-from tests.bucket.test_private_modules import node as bucket_node
-from tests.bucket.test_uploads import download
+from tests.builds.projects.samples import add_project
 from tests.cli.runner import CommandResult, p2pmods_in_process
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
-from tests.projects.samples import add_project
+from tests.sources.bucket.test_private_modules import SECRET, upload
+from tests.sources.bucket.test_private_modules import node as bucket_node
+from tests.sources.bucket.test_uploads import download
 from tests.world import Client, World, open_cluster, wait_met
 
 if TYPE_CHECKING:

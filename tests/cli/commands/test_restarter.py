@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import psutil
 import pytest
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.service import lifecycle, managers, node_process, restarter
 from p2pmods.cli.service.activation import activate
@@ -22,7 +23,6 @@ from p2pmods.cli.service.lifecycle import follow_strict_mode, plan_service, remo
 from p2pmods.cli.service.restarter import Restarter, StartRecord
 from p2pmods.cli.service.settings import ServiceSettings, find_restarter, settings_file, start_record, write_settings
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.errors import UserError
 from tests.cli.runner import p2pmods_in_process
 from tests.polling import wait_until_sync
 from tests.scripts import script

@@ -9,9 +9,9 @@ import sys
 import pytest
 import trio
 
-from p2pmods.gocmd.toolchain_selection import toolchain_module
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.projects.required_files import installed_go
+from p2pmods.builds.projects.required_files import installed_go
+from p2pmods.go.gocmd.toolchain_selection import toolchain_module
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.world import COLOR, GREET, NEWER, World
 from tests.polling import wait_until

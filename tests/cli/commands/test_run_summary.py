@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import ModuleVersion
-from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.zipcheck import check_module_zip
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.world import World, read_until
 

@@ -17,13 +17,13 @@ from xml.etree import ElementTree
 import pytest
 import trio
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.service.environment import environment_to_save
 from p2pmods.cli.service.lifecycle import permanent_executable
 from p2pmods.cli.service.log_file import MAX_LOG_SIZE, open_log
 from p2pmods.cli.service.managers import launchd_agent, logon_task, node_command, service_manager, systemd_unit
 from p2pmods.cli.service.settings import ServiceSettings, write_settings
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
-from p2pmods.errors import UserError
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.cli.world import World, read_until
 from tests.polling import wait_until_sync

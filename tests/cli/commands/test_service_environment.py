@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.errors import UsageError
+from p2pmods.base.system.programs import EXE
 from p2pmods.cli.commands import service
 from p2pmods.cli.service.lifecycle import plan_service
 from p2pmods.cli.service.managers import service_manager
@@ -20,11 +22,9 @@ from p2pmods.cli.service.settings import (
     write_settings,
 )
 from p2pmods.config.settings import SETTINGS
-from p2pmods.errors import UsageError
-from p2pmods.gocmd.run_go import find_go
-from p2pmods.system.programs import EXE
-from p2pmods.upstream.vcs.client import VcsLimits, VersionControl
-from p2pmods.upstream.vcs.env import go_environment
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
+from p2pmods.sources.upstream.vcs.env import go_environment
 
 if TYPE_CHECKING:
     from pathlib import Path

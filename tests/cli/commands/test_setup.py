@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import command_line, quoted
 from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret
-from p2pmods.errors import UserError
-from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import command_line, quoted
+from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.config.teams import write_joined_swarms
 from tests.scripts import script

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from tests.cli.reports import is_one_error
 from tests.cli.world import GREET, World, read_until
 

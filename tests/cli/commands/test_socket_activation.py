@@ -25,6 +25,8 @@ import httpx
 import pytest
 import trio
 
+from p2pmods.base.errors import UserError
+from p2pmods.base.httpd import inherited
 from p2pmods.cli import listen_port
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.commands import service
@@ -43,8 +45,6 @@ from p2pmods.cli.service.managers import (
 from p2pmods.cli.service.settings import ServiceSettings, saved_settings, settings_file, write_settings
 from p2pmods.config import docker
 from p2pmods.config.values import Address
-from p2pmods.errors import UserError
-from p2pmods.httpd import inherited
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 

@@ -18,9 +18,9 @@ from p2pmods.cli.commands.status import format_status, next_step
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
-from p2pmods.control.health import attention, find_problems
-from p2pmods.control.store_reports import status_report
-from p2pmods.control.verdict import go_report, verdict
+from p2pmods.node.control.health import attention, find_problems
+from p2pmods.node.control.store_reports import status_report
+from p2pmods.node.control.verdict import go_report, verdict
 from p2pmods.store.store import StoreStatistics
 from tests.cli.commands.test_mesh_commands import MESH_ENV, Cluster
 from tests.cli.reports import row, squeezed

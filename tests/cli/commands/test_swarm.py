@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.main import run
 from p2pmods.config.joined_swarms import parse_invite
-from p2pmods.suggested_commands import command_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import is_one_error
 from tests.cli.world import GREET, World, read_until

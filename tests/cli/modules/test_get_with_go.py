@@ -14,7 +14,7 @@ from p2pmods.cli.commands import get as get_command
 from p2pmods.cli.commands import run as run_command
 from p2pmods.cli.modules import get_with_go
 from p2pmods.cli.modules.targets import split_target
-from p2pmods.gomod.module import FileKind
+from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
 from tests.cli.module_files import ModuleFiles, contents
 

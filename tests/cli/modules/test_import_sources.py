@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pmods.base.errors import UsageError, UserError
 from p2pmods.cli.modules.import_sources import DirectorySource, open_source, parse_name
-from p2pmods.errors import UsageError, UserError
 
 if TYPE_CHECKING:
     from pathlib import Path

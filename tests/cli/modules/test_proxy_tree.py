@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, NoReturn
 
 import pytest
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.modules.proxy_tree import ProxyTree
-from p2pmods.errors import UserError
 from p2pmods.store.datadir import fs
 from tests.cli.module_files import contents
 

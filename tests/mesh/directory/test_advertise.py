@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.messages import Advert, Holding
 from tests.mesh.hostile_peer import digest
@@ -17,7 +17,7 @@ from tests.world import SWARM
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from tests.mesh.hostile_setup import Scene
     from tests.world import Client
 

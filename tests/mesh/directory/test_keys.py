@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.errors import P2pmodsError
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.base.errors import P2pmodsError
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import directory_name, key_of_file, key_of_name
 from tests.world import SWARM, WIDGET
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import PeerError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import PeerError
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory import seed_requests
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.mesh.directory.seed_requests import REQUEST_TIMEOUT, RETRY_DELAY, SEEDS_PER_FILE, Replication

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.service import REFUSED, DirectoryClient, DirectoryServer

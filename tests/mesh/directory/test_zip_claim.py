@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.errors import PeerError, Unavailable
+from p2pmods.base.errors import PeerError, Unavailable
 from p2pmods.mesh.directory.zip_claim import ClaimDriver
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.claimant import CancelTransfers, FetchFrom, GoUpstream

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.errors import StoreError
+from p2pmods.base.errors import StoreError
 from p2pmods.mesh.discovery import known_peers
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
 from p2pmods.protocol.identity.records import Endpoint
@@ -92,7 +92,7 @@ def test_write_failure_is_only_logged(data: Path, monkeypatch: pytest.MonkeyPatc
 
     remembered = KnownPeers(data, "tag")
     remembered.write(MEMBERS)
-    monkeypatch.setattr("p2pmods.system.files.pwrite", disk_full)
+    monkeypatch.setattr("p2pmods.base.system.files.pwrite", disk_full)
     with pytest.raises(StoreError, match="the disk is full"):
         remembered.write(())
     logs = captured_log(monkeypatch, known_peers)

@@ -14,8 +14,8 @@ import trio.testing
 import zeroconf
 import zeroconf.asyncio
 
+from p2pmods.base.errors import describe_error
 from p2pmods.config.values import Address
-from p2pmods.errors import describe_error
 from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, LocalAddresses, read_interfaces, select_addresses
 from p2pmods.mesh.discovery.mdns import (

@@ -11,8 +11,8 @@ import pytest
 import trio
 import trio.testing
 
+from p2pmods.base.system.linux import MachineEvents
 from p2pmods.mesh.discovery.network_watch import MachineWatch, SleepDetector, fingerprint, sleep_detector
-from p2pmods.system.linux import MachineEvents
 
 
 class Events:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.errors import PeerRefused, PeerTimeout
+from p2pmods.base.errors import PeerRefused, PeerTimeout
 from p2pmods.mesh.links.adaptive_timeout import BASE_LATENCY, MAX_LATENCY, SAMPLE_TTL, AdaptiveTimeout
 from p2pmods.mesh.links.dialer import HEAD_START
 from p2pmods.protocol.wire import mux

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.tls_sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint

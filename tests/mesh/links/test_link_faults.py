@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.admission import address_block
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.limits import LinkLimits

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.admission import LinkTable
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.tls_sockets import SecureSocket

@@ -8,9 +8,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.concurrency.request_context import is_command_offline, offline_command
-from p2pmods.concurrency.waiting_clients import client_waits, has_waiting_client
-from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.base.concurrency.request_context import is_command_offline, offline_command
+from p2pmods.base.concurrency.waiting_clients import client_waits, has_waiting_client
+from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.events import Code

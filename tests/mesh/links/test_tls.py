@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.tls_sockets import TlsContexts, peer_node_id, tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.swarm import Swarm

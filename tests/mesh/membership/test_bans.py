@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from p2pmods.errors import PeerError, PeerTimeout
-from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.ingester import ingest_peer_metadata
+from p2pmods.base.errors import PeerError, PeerTimeout
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.protocol.directory.bans import FIRST_TIMEOUT_BAN_DURATION, BanList
+from p2pmods.proxy.ingest.ingester import ingest_peer_metadata
 from tests.world import WIDGET
 
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import PeerError, PeerNotReached
+from p2pmods.base.errors import PeerError, PeerNotReached
+from p2pmods.base.util.token_bucket import MAX_PEERS
 from p2pmods.mesh.limits import MemberLimits
 from p2pmods.mesh.membership.bans import UNKNOWN_NODE_BAN_DURATION, PeerBans
 from p2pmods.mesh.membership.introductions import (
@@ -25,7 +26,6 @@ from p2pmods.protocol.directory.bans import MAX_BANS, SHORT_BAN_DURATION
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
-from p2pmods.util.token_bucket import MAX_PEERS
 from tests.mesh.fakes import FakeCall
 from tests.mesh.world import KEYS, Echo, ask, endpoint_of, world
 from tests.polling import wait_until

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods import __version__
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.mesh.membership.machine_names import Identification, MachineNames
 from p2pmods.mesh.messages import Identify
 from p2pmods.protocol.roles import discovery_effort

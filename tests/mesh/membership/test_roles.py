@@ -11,7 +11,7 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.protocol.directory.rendezvous import homes

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.membership.swim_driver import NOT_A_DIRECTOR, SwimDriver
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.actions import AskByLink, Datagram, DialEndpoint, Died, ProbeByLink, TellByLink

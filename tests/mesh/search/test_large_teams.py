@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.search.holders import SILENCE_TIMEOUT
 from p2pmods.protocol.transfer.messages import BUSY, ZIP, GetByHash, GetManifest, WhichByHash
 from simulations.large_team import DIGEST, Team, download_all, simulate

@@ -6,7 +6,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.errors import PeerRefused
+from p2pmods.base.errors import PeerRefused
 from p2pmods.mesh.search import survey
 from p2pmods.protocol.transfer.messages import (
     GetManifest,
@@ -18,14 +18,14 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.survey_messages import Survey, SurveyAck, SurveyAnswer
 from p2pmods.protocol.wire.codec import encode
+from tests.builds.projects.samples import add_project, make_quick
+from tests.builds.replication import test_team
 from tests.mesh.hostile_peer import never_responding
 from tests.mesh.samples import BOB
 from tests.mesh.test_leaves import _leaves_refuse_connections  # noqa: F401 - Leo and Mia accept no connections.
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.transfer.test_by_hash import check, command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.projects.samples import add_project, make_quick
-from tests.replication import test_team
 from tests.world import WIDGET, open_cluster, quick_zip
 
 
@@ -77,7 +77,7 @@ async def test_info_request_goes_to_no_home_first_during_an_outage(world, cluste
     async def ask_home(_fetcher, key, _latency):
         asked.append(key)
 
-    monkeypatch.setattr("p2pmods.fetch.peers.client.PeerFetcher.metadata", ask_home)
+    monkeypatch.setattr("p2pmods.proxy.fetch.peers.client.PeerFetcher.metadata", ask_home)
     monkeypatch.setattr(type(bob.node.upstream), "is_unreachable", True)
     assert (await bob.file(WIDGET, "info")).status_code == 200
     assert not asked

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.gomod.h1 import h1_digest, hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import PeerError, PeerRefused
+from p2pmods.go.gomod.h1 import h1_digest, hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import FindFor
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
@@ -28,8 +28,8 @@ from p2pmods.protocol.transfer.messages import (
     WhichByHash,
 )
 from p2pmods.protocol.wire.codec import encode, evolve
+from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing import upstream_faults as faults
-from p2pmods.upstream.sink import BytesSink
 from tests.mesh.hostile_peer import never_responding
 from tests.mesh.test_two_nodes import files_asked
 from tests.polling import wait_until

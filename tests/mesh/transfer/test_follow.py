@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 import trio
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import Follow, FollowAck, Have, ZipName, pack_announcement

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.transfer.piece_client import get_pieces
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import DownloadLimits

@@ -9,8 +9,8 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import PeerRefused
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.base.errors import PeerRefused
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from tests.mesh.hostile_peer import Eve

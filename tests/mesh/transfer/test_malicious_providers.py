@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_setup import Scene
 

@@ -14,8 +14,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.ingest.spool import Spool
+from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.piece_client import PieceClient
 from p2pmods.mesh.transfer.uploadable_zips import PieceSources
@@ -38,6 +37,7 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.piece_picker import ENDGAME_HEDGE_DELAY
+from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.store.files.temp import TempFile
 from tests.mesh.fakes import open_gate
 from tests.mesh.transfer.fake_piece_server import FakePieceServer

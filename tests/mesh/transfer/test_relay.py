@@ -10,24 +10,24 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from p2pmods.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.spool import Spool
+from p2pmods.base.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
+from p2pmods.config.policy.rules import Rules, parse_rules
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
-from p2pmods.policy.rules import Rules, parse_rules
 from p2pmods.protocol.directory.messages import ActiveDownload, Holder
 from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
 from p2pmods.protocol.wire.codec import decode, encode
+from p2pmods.proxy.ingest.spool import Spool
+from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.upstream.sink import BytesSink
 from tests.mesh.fakes import open_gate
 from tests.mesh.hostile_peer import digest, sending
 from tests.mesh.world import KEYS

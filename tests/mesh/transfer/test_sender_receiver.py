@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.receiver import holders_of_most_common

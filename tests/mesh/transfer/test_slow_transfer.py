@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.errors import PeerError
+from p2pmods.base.errors import PeerError
 from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
 from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 

@@ -8,12 +8,12 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, select_addresses
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate, is_internet_address, is_open_to_swarm
-from p2pmods.trust.evidence import Pin, SumdbProof
-from p2pmods.trust.file_verification import ExpectedHash
+from p2pmods.store.trust.evidence import Pin, SumdbProof
+from p2pmods.store.trust.file_verification import ExpectedHash
 from tests.privacy import FixedPrivacy
 
 DATABASE, PATH, H1 = "sum.example.org", "example.org/a", "h1:a"

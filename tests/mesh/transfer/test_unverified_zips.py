@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.config.privacy import Route
-from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.gomod.goproxy import parse_goproxy
-from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.go.gomod.goproxy import parse_goproxy
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.zip_claim import FETCHER
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer import streaming_gate
@@ -25,11 +24,12 @@ from p2pmods.protocol.directory import claimant
 from p2pmods.protocol.directory.messages import DONE, FAILED, ActiveDownload, Claim, Lookup, Release, Renew, Wait
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ZipName
+from p2pmods.proxy.ingest.burst_detector import BurstDetector
+from p2pmods.sources.upstream import file_url
+from p2pmods.sources.upstream.file_url import file_path
+from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.upstream import file_url
-from p2pmods.upstream.file_url import file_path
-from p2pmods.upstream.proxy.client import ProxyClient
 from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
 from tests.mesh.test_two_nodes import fetch_all, start_nodes
 from tests.mesh.transfer.fake_piece_server import FakePieceServer

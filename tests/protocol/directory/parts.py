@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Reply
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home import LeaseHome

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_DELTAS, Advert

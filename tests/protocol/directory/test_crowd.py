@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Refuse
 from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.claim_pacing import CLAIMANTS_PER_PROVIDER

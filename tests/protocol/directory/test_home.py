@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.actions import Refuse, Tell
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.lease import sign_lease

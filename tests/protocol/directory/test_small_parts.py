@@ -9,7 +9,7 @@ import math
 
 import pytest
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.bans import NETWORK_CHANGE_GRACE, SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home_selection import ColdStart
 from p2pmods.protocol.directory.key_state import KeyTimers

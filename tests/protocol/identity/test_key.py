@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.errors import MalformedData, StoreError
+from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.protocol.identity.key import format_key, id_from_public_key, node_id, parse_key
 from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 
 SECRET = bytes(range(32))

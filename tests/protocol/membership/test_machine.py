@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.actions import AskByLink, DialEndpoint, ProbeByLink

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.records import MAX_RECORD
 from p2pmods.protocol.membership import messages
 from p2pmods.protocol.membership.messages import (

@@ -7,8 +7,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.errors import MalformedData
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.base.errors import MalformedData
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.replication import catalogs
 from p2pmods.protocol.replication.catalogs import CATALOG_TTL, Catalogs, ProjectSet, keepers, within_quota

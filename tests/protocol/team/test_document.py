@@ -7,7 +7,7 @@ import random
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.team.document import Document
 from p2pmods.protocol.team.edits import Editor, claim_for, format_recovery_code, root_key

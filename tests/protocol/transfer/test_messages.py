@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.errors import MalformedData, P2pmodsError
+from p2pmods.base.errors import MalformedData, P2pmodsError
 from p2pmods.protocol.transfer.messages import (
     HASHES_PER_MESSAGE,
     MAX_PIECES,

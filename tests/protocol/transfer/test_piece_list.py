@@ -7,7 +7,7 @@ import hashlib
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.messages import HASHES_PER_MESSAGE, MAX_PIECES, PIECE_SIZE, PieceHashes, ZipName
 from p2pmods.protocol.transfer.piece_list import PieceList

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.wire.datagram_encryption import MAGIC, MAX_DATAGRAM, MAX_PLAIN, seal, unseal
 
 KEY = bytes(range(32))

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from p2pmods.errors import MalformedData
+from p2pmods.base.errors import MalformedData
+from p2pmods.go.sumdb.tiles import Tile
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, decode, encode, evolve
 from p2pmods.protocol.wire.sumdb_messages import (
     MAX_NOTE,
@@ -21,7 +22,6 @@ from p2pmods.protocol.wire.sumdb_messages import (
     TileBytes,
     TileHashes,
 )
-from p2pmods.sumdb.tiles import Tile
 
 RECORD = AskRecord("sum.example.org", "github.com/BurntSushi/toml", "v1.2.0", 601, 8)
 TILE = AskTile("sum.example.org", 1, 2, 256)

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.mesh.links import tls_sockets as mesh_tls
 from p2pmods.protocol.identity.swarm import PUBLIC
 from p2pmods.protocol.wire.tls import TlsMachine
-from p2pmods.upstream.net import tls as upstream_tls
+from p2pmods.sources.upstream.net import tls as upstream_tls
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.errors import StoreError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.base.errors import StoreError
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import seed_progress
 from p2pmods.store.datadir.seed_progress import SeedFile
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.store.samples import WIDGET, content_of, key, put, put_all

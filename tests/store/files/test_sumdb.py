@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.errors import StoreError, SumdbSecurityError
-from p2pmods.gomod.module import ModuleVersion
+from p2pmods.base.errors import StoreError, SumdbSecurityError
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.sumdb.note import parse_verifier
+from p2pmods.go.sumdb.records import lookup_path
+from p2pmods.go.sumdb.tiles import Tile, right_edge
+from p2pmods.go.sumdb.tlog import open_head
 from p2pmods.store.files import sumdb
 from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
-from p2pmods.sumdb.note import parse_verifier
-from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb.tiles import Tile, right_edge
-from p2pmods.sumdb.tlog import open_head
 from p2pmods.testing.sumdb import ForkableLog
-from tests.sumdb_client.world import LogSource, file_client, go_client, open_node
+from tests.sources.sumdb_client.world import LogSource, file_client, go_client, open_node
 
 if TYPE_CHECKING:
     from collections.abc import Callable

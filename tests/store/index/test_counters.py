@@ -7,7 +7,7 @@ from contextlib import closing
 from p2pmods.store.index import counters
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
-from p2pmods.trust.evidence import SourceKind
+from p2pmods.store.trust.evidence import SourceKind
 
 
 def test_daily_count_survives_a_restart_and_resets_at_midnight(data, monkeypatch):

@@ -13,15 +13,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.policy.marks import VersionRefused
+from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
+from p2pmods.store.trust.evidence import FromUpstream, Pin, Source, SourceKind
 from p2pmods.store.types import SavedResponse
-from p2pmods.trust.evidence import FromUpstream, Pin, Source, SourceKind
 from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:

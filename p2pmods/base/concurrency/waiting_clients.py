@@ -1,0 +1,128 @@
+"""Track whether a client is blocked on a piece of work, and suspend timeouts while one is.
+
+The `go` command has no response timeout, and a proxy may need minutes for a module that it has never seen. If the
+node gave up first, it would fail a build that succeeds without it. But work that no client needs, such as a prefetch,
+must not hang forever.
+
+So each task belongs to a `Waiters` object, which counts the clients that are blocked on its work. A request handler
+starts with a count of one (`client_waits`). When a task waits for shared work (singleflight), its count is added to
+that work's count, and in turn to any work that this one waits for.
+
+A block under `timeout_unless_client_waits` has no deadline while the count is positive. If there is no client, or
+once the last one has disconnected, the original deadline applies.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, cast
+
+import trio
+
+from p2pmods.base.concurrency.request_context import RequestContext, current_context, set_context, using_context
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from p2pmods.base.concurrency.request_context import ClientEnv
+
+
+class Waiters:
+    """Counts the clients that wait for one piece of work, directly or through other work that waits for it."""
+
+    def __init__(self) -> None:
+        self._clients = 0
+        self._deadlines: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
+        self._dependencies: list[Waiters] = []  # the work that this work is waiting for
+
+    @property
+    def has_clients(self) -> bool:
+        return self._clients > 0
+
+    def attach_current_task(self) -> None:
+        """Assign the calling task, and the tasks that it starts, to this work."""
+        set_context(replace(current_context(), waiters=self))
+
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Count the calling task's clients as waiting for this work while the block runs."""
+        caller = current_waiters()
+        if caller is None:
+            yield
+            return
+        caller._dependencies.append(self)
+        self._add_clients(+caller._clients)
+        try:
+            yield
+        finally:
+            caller._dependencies.remove(self)
+            self._add_clients(-caller._clients)
+
+    def _add_clients(self, delta: int) -> None:
+        had_clients = self.has_clients
+        self._clients += delta
+        if self.has_clients != had_clients:
+            for scope, deadline in self._deadlines.items():
+                scope.deadline = math.inf if self.has_clients else deadline
+        for dependency in self._dependencies:
+            dependency._add_clients(delta)
+
+
+@contextmanager
+def client_waits(
+    *, is_offline: bool = False, uses_reserve: bool = False, client_env: ClientEnv | None = None
+) -> Iterator[None]:
+    """Run this block, and the tasks started in it, as a request that a client is waiting for.
+
+    The arguments become the fields of the same name in the request's `RequestContext`.
+    """
+    client = Waiters()
+    client._add_clients(+1)
+    context = RequestContext(
+        is_offline=is_offline,
+        fail_fast_timeout=current_context().fail_fast_timeout,
+        uses_reserve=uses_reserve,
+        client_env=None if client_env is None else weakref.ref(client_env),
+        waiters=client,
+    )
+    try:
+        with using_context(context):
+            yield
+    finally:
+        client._add_clients(-1)
+
+
+def current_waiters() -> Waiters | None:
+    """Return the `Waiters` of the work that the calling task belongs to, or None."""
+    return cast("Waiters | None", current_context().waiters)
+
+
+def has_waiting_client() -> bool:
+    """Return whether a client is waiting for the calling task's work."""
+    return waiting_client_check()()
+
+
+def waiting_client_check() -> Callable[[], bool]:
+    """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
+    waiters = current_context().waiters
+    return lambda: waiters is not None and waiters.has_clients
+
+
+@contextmanager
+def timeout_unless_client_waits(seconds: float) -> Iterator[trio.CancelScope]:
+    """Cancel the block after `seconds`, but not while a client is waiting for it."""
+    deadline = trio.current_time() + seconds
+    waiters = current_waiters()
+    if waiters is None:
+        with trio.CancelScope(deadline=deadline) as scope:
+            yield scope
+        return
+    with trio.CancelScope(deadline=math.inf if waiters.has_clients else deadline) as scope:
+        waiters._deadlines[scope] = deadline
+        try:
+            yield scope
+        finally:
+            del waiters._deadlines[scope]

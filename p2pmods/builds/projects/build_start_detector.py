@@ -1,0 +1,162 @@
+"""Detects that a build has started, without listing processes.
+
+Every `go` command that compiles first creates a `go-build…` work directory in its temporary directory. Watching that
+directory works for any toolchain and any GOCACHE, and also when a shell has become `go` by exec. Linux reports new
+directories through inotify. On other systems, the modification time of the temporary directory is polled.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+import sys
+import time
+from contextlib import closing, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from p2pmods.base.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+MAX_WATCHED: Final = 16  # temporary directories
+_PREFIX: Final = "go-build"
+_NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
+_EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
+_READ_SIZE: Final = 64 << 10
+_READ_INTERVAL: Final = 0.01  # seconds
+_POLLS_BEFORE_INOTIFY: Final = 30
+_RECHECK_INTERVAL: Final = 60.0  # seconds; inotify misses changes that another host makes on a network file system
+
+
+class NewWorkDirs(NamedTuple):
+    """Work directories that were created `after` a time, in nanoseconds since the epoch."""
+
+    directories: list[Path]
+    after: int
+
+
+class PollingWatcher:
+    """Finds new work directories by checking the watched directories every `interval` seconds."""
+
+    def __init__(self, interval: float) -> None:
+        self._interval = interval
+        self._polled_at = time.time_ns()
+        self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
+
+    def watch(self, directory: Path) -> None:
+        """Watch a temporary directory. Beyond MAX_WATCHED, drop the one that was passed here least recently."""
+        self._watched[directory] = self._watched.get(directory, (0, set()))
+
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
+        """Return the work directories created since the last call, or an empty list after about `timeout` seconds.
+
+        With `is_precise`, `InotifyWatcher` narrows down the time of their creation. This class ignores it.
+        """
+        deadline = trio.current_time() + timeout
+        while True:
+            await trio.sleep(self._interval)
+            after, self._polled_at = self._polled_at, time.time_ns()
+            if (created := await trio.to_thread.run_sync(self._poll)) or trio.current_time() >= deadline:
+                return NewWorkDirs(created, after)
+
+    def _poll(self) -> list[Path]:
+        created = []
+        for directory, (last_modified, known) in list(self._watched.items()):
+            with suppress(OSError):
+                if (modified := directory.stat().st_mtime_ns) != last_modified:
+                    names = {name for name in os.listdir(directory) if name.startswith(_PREFIX)}  # noqa: PTH208
+                    created += [directory / name for name in names - known]
+                    self._watched[directory] = modified, names
+        return created
+
+    def close(self) -> None:
+        """Do nothing: this watcher holds no resources."""
+
+
+class InotifyWatcher:
+    """Finds new work directories with Linux's inotify. The methods are those of `PollingWatcher`.
+
+    It reports the new names that start with `prefix`. The constructor raises OSError if inotify is unavailable.
+    """
+
+    def __init__(self, prefix: str = _PREFIX) -> None:
+        if sys.platform != "linux":
+            raise OSError("inotify is unavailable")
+        self._prefix = prefix
+        self._libc = ctypes.CDLL(None, use_errno=True)
+        self._descriptor: int = self._libc.inotify_init1(0)
+        if self._descriptor < 0:
+            raise OSError(ctypes.get_errno(), "inotify is unavailable")
+        os.set_inheritable(self._descriptor, False)
+        os.set_blocking(self._descriptor, False)
+        self._watched: dict[int, Path] = {}
+        self._read_at = time.time_ns()
+
+    @property
+    def is_watching(self) -> bool:
+        """Whether any call to `watch` has succeeded. Other programs may have used up the user's watches."""
+        return bool(self._watched)
+
+    def watch(self, directory: Path) -> None:
+        if (watch_id := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _NEW_NAME)) >= 0:
+            self._watched.pop(watch_id, None)
+            self._watched[watch_id] = directory
+        if len(self._watched) > MAX_WATCHED:
+            del self._watched[oldest := next(iter(self._watched))]
+            self._libc.inotify_rm_watch(self._descriptor, oldest)
+
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
+        deadline = trio.current_time() + timeout
+        while True:
+            # Events have no timestamps. Only a read that finds none proves that they happened later.
+            with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
+                await trio.lowlevel.wait_readable(self._descriptor)
+            after, self._read_at = self._read_at, time.time_ns()
+            if (created := self._read()) or trio.current_time() >= deadline:
+                return NewWorkDirs(created, after)
+            if not is_precise:
+                await trio.sleep(_READ_INTERVAL)  # Other programs may be creating many temporary files.
+
+    def _read(self) -> list[Path]:
+        created, offset = [], 0
+        with suppress(BlockingIOError):
+            events = os.read(self._descriptor, _READ_SIZE)
+            while offset < len(events):
+                watch_id, _, _, length = _EVENT.unpack_from(events, offset)
+                offset += _EVENT.size + length
+                name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
+                if name.startswith(self._prefix) and watch_id in self._watched:
+                    created.append(self._watched[watch_id] / name)
+        return created
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+
+
+def open_watcher(interval: float) -> InotifyWatcher | PollingWatcher:
+    """Return the best watcher for this system. The caller closes it."""
+    with suppress(OSError):
+        return InotifyWatcher()
+    return PollingWatcher(interval)
+
+
+async def wait_for_file(file: Path, interval: float) -> None:
+    """Wait until `file` exists. Check every `interval` seconds at first, and then use inotify if possible.
+
+    Closing inotify takes about 10 ms, which a node that lives for only one command should not add to its exit.
+    """
+    is_there = partial(os.path.isfile, file)
+    while True:
+        for _ in range(_POLLS_BEFORE_INOTIFY):
+            if is_there():
+                return
+            await trio.sleep(interval)
+        with suppress(OSError), closing(InotifyWatcher(file.name)) as watcher:
+            watcher.watch(file.parent)
+            while watcher.is_watching and not is_there():
+                await watcher.wait(_RECHECK_INTERVAL)

@@ -1,0 +1,215 @@
+"""Identifies the `go` process at the other end of a loopback connection, and inspects it.
+
+Only processes that belong to the node's user and see the same file system are considered, which excludes containers
+and sandboxes. For any other, `GoProcesses.explain` finds the obstacle. Everything here blocks, so call it in a
+worker thread.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from enum import Enum
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import psutil
+
+from p2pmods.base.concurrency.subprocesses import EXITING_PROCESS_ERRORS
+from p2pmods.base.errors import MalformedData
+from p2pmods.base.httpd.socket_table import SocketAddress, client_socket
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.self_address import SelfAddresses
+from p2pmods.config.values import Address
+from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
+from p2pmods.go.gomod.goproxy import parse_goproxy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+    from p2pmods.base.httpd.socket_table import SocketEndpoints
+
+EDITORS: Final = ("gopls",)  # programs that run `go` commands continually
+# Raised when a process has exited or may not be inspected.
+PROCESS_ERRORS: Final = (psutil.Error, *EXITING_PROCESS_ERRORS)
+
+
+class Obstacle(Enum):
+    """Why the node cannot inspect a `go` command. The value completes "because it …"."""
+
+    GROUP = "ran with another primary group than the node, as after `newgrp` or `sg`"
+    HIDDEN = "is hidden from the node by the operating system"
+    NAME = "is not named `go`"
+    SANDBOX = "ran in a container or sandbox"
+    USER = "ran as another user"
+
+
+class GoProcesses:
+    """Finds the `go` process that owns a client socket. Not thread-safe."""
+
+    def __init__(self) -> None:
+        # Maps each socket to the process in which it was last seen. With hundreds of concurrent commands, this avoids
+        # searching all of them for every connection.
+        self._socket_owners: BoundedDict[object, int] = BoundedDict(10_000)
+
+    def find(self, endpoints: SocketEndpoints, known_pids: Sequence[int]) -> psutil.Process | None:
+        """Return the `go` process that is the connection's client, if any. `known_pids` are searched first."""
+        if not known_pids:  # The commands that had the remembered sockets have exited.
+            self._socket_owners.clear()
+        user, inode = client_socket(endpoints)
+        if user is not None and user != os.geteuid():
+            return None
+        process = self._owner(endpoints, inode, chain(known_pids, _go_pids()))
+        with suppress(*PROCESS_ERRORS):
+            if process is not None and _is_named_go(process.pid) and is_same_user_and_namespace(process):
+                return process
+        return None
+
+    def explain(self, endpoints: SocketEndpoints) -> tuple[Obstacle | None, psutil.Process | None]:
+        """Return why `find` rejects a client that is written in Go, and its process if that can be found.
+
+        The obstacle is None if the client has exited, or the system does not say who owns a socket.
+        """
+        user, inode = client_socket(endpoints)
+        if not inode:
+            return None, None
+        if user != os.geteuid():
+            return Obstacle.USER, None
+        process = self._owner(endpoints, inode, _go_pids())
+        if process is None and any(map(_has_other_group, _go_pids())):  # A search of all processes would fail too.
+            return Obstacle.GROUP, None
+        process = process or self._owner(endpoints, inode, reversed(psutil.pids()))
+        if process is None:
+            return Obstacle.HIDDEN if client_socket(endpoints)[1] else None, None
+        with suppress(*PROCESS_ERRORS):
+            return Obstacle.NAME if is_same_user_and_namespace(process) else Obstacle.SANDBOX, process
+        return None, None
+
+    def _owner(self, endpoints: SocketEndpoints, inode: int | None, pids: Iterable[int]) -> psutil.Process | None:
+        """Return the process among `pids` that has the client's socket."""
+        wanted = (endpoints.client, endpoints.server) if inode is None else inode
+        for pid in chain([self._socket_owners[wanted]] if wanted in self._socket_owners else [], pids):
+            with suppress(*PROCESS_ERRORS):
+                sockets = dict.fromkeys(_connections(pid) if inode is None else _socket_inodes(pid), pid)
+                self._socket_owners.update(sockets)
+                if wanted in sockets:
+                    return psutil.Process(pid)
+        return None
+
+
+def _has_other_group(pid: int) -> bool:
+    """Report whether the process is this user's, but has a primary group that keeps the node from reading it."""
+    with suppress(*PROCESS_ERRORS):
+        process = psutil.Process(pid)
+        return process.uids().real == os.geteuid() and process.gids().real != os.getegid()
+    return False
+
+
+def go_executable(process: psutil.Process) -> Path | None:
+    """Return the path of the process's executable, or None if it has exited or is no longer `go`."""
+    with suppress(*PROCESS_ERRORS):
+        # Use a new Process object: psutil caches the executable, and `go` may have switched toolchains.
+        program = Path(psutil.Process(process.pid).exe())
+        return program if GO_PROGRAM_NAME.fullmatch(program.name) and is_alive(process) else None
+    return None
+
+
+def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]) -> GoCommand | None:
+    """Return the process's directory, arguments and environment, or None if it has exited.
+
+    `fallback_environ` is used if the operating system hides the environment, as macOS may.
+    """
+    environment = read_environment(process) or fallback_environ
+    with suppress(*PROCESS_ERRORS):
+        # `go` applies `-C` before anything else, so the working directory already reflects it.
+        directory, arguments = process.cwd(), process.cmdline()
+        if directory and is_alive(process):
+            return GoCommand(Path(directory), arguments[1:], environment)
+    return None
+
+
+def piped_urls(goproxy: str, node: SocketAddress) -> list[str]:
+    """Return the URLs of the node at `node` in `goproxy` after which `go` tries another proxy on any error."""
+    addresses = SelfAddresses(Address(str(node.address), node.port))
+    with suppress(MalformedData):
+        urls = [step.url for step in parse_goproxy(goproxy)[:-1] if step.fall_through_any and step.url]
+        return list(filter(addresses.matches, urls))
+    return []
+
+
+def parent_editor(process: psutil.Process) -> str | None:
+    """Return the name of the parent process if it is one of EDITORS."""
+    with suppress(*PROCESS_ERRORS):
+        if (name := process_name(process.ppid()).removesuffix(".exe")) in EDITORS:
+            return name
+    return None
+
+
+def is_alive(process: psutil.Process) -> bool:
+    """Report whether the process is still running. A reused process ID counts as exited."""
+    with suppress(*PROCESS_ERRORS):
+        # Windows has no zombies, and `status` is slow there because it takes a snapshot of all processes.
+        return process.is_running() and (psutil.WINDOWS or process.status() != psutil.STATUS_ZOMBIE)
+    return False
+
+
+def find_process_using_token(token: str) -> psutil.Process | None:
+    """Return a process whose GOPROXY contains `token`, ignoring the telemetry child that `go` leaves behind."""
+    for pid in psutil.pids():
+        with suppress(*PROCESS_ERRORS):
+            process = psutil.Process(pid)
+            environment = read_environment(process) if is_same_user_and_namespace(process) else {}
+            if token in environment.get("GOPROXY", "") and environment.get("GO_TELEMETRY_CHILD") != "1":
+                return process
+    return None
+
+
+def read_environment(process: psutil.Process) -> dict[str, str]:
+    """Return the process's environment, which is empty if it has exited or may not be read."""
+    with suppress(*PROCESS_ERRORS):
+        return process.environ()
+    return {}
+
+
+def is_same_user_and_namespace(process: psutil.Process) -> bool:
+    """Report whether the process has the node's user, root directory, user namespace and network namespace."""
+    if sys.platform == "win32":
+        return process.username() == psutil.Process().username()
+    entries = [entry for entry in ("root", "ns/user", "ns/net") if Path("/proc/self", entry).exists()]
+    is_same_view = all(Path(f"/proc/{process.pid}", entry).samefile(f"/proc/self/{entry}") for entry in entries)
+    return is_same_view and set(process.uids()) == {os.geteuid()}
+
+
+def _go_pids() -> Iterator[int]:
+    """Yield the IDs of `go` processes, highest first, which usually means newest first."""
+    for pid in reversed(psutil.pids()):
+        with suppress(*PROCESS_ERRORS):
+            if _is_named_go(pid):
+                yield pid
+
+
+def _is_named_go(pid: int) -> bool:
+    return GO_PROGRAM_NAME.fullmatch(process_name(pid)) is not None
+
+
+def process_name(pid: int) -> str:
+    if sys.platform != "linux":
+        return psutil.Process(pid).name()
+    # Avoid pathlib's overhead, because this runs for every process on the machine.
+    with open(f"/proc/{pid}/comm", "rb", buffering=0) as file:  # noqa: PTH123
+        return os.fsdecode(file.read(64)).removesuffix("\n")
+
+
+def _socket_inodes(pid: int) -> Iterator[object]:
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            if (link := str(descriptor.readlink())).startswith("socket:["):
+                yield int(link[8:-1])
+
+
+def _connections(pid: int) -> Iterator[object]:
+    for connection in psutil.Process(pid).net_connections("tcp"):
+        if connection.raddr:
+            yield SocketAddress.parse(*connection.laddr), SocketAddress.parse(*connection.raddr)

@@ -1,0 +1,189 @@
+"""Reads a repository's refs, and the go.mod and go.sum files in its commits.
+
+Anyone who can push to the remote wrote those files, so they are untrusted. Only plumbing commands are used, which run
+no hook and no filter and write nothing. All transports are disabled, so that a partial clone cannot fetch a missing
+object.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import posixpath
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.base.errors import UserError, describe_error, printable
+from p2pmods.builds.projects.refs import Ref
+from p2pmods.go.gocmd.project import read_bounded, uses_of
+from p2pmods.go.gomod.h1 import MAX_GO_SUM
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+    from pathlib import Path
+
+MAX_OUTPUT: Final = 2 * MAX_GO_SUM  # bytes of all files that are read from one commit
+_MAX_POINTER_SIZE: Final = 4096  # bytes in a file that names a Git directory
+_REF_FIELDS: Final = ("refname", "objectname", "creatordate:unix", "authoremail", "HEAD", "upstream", "worktreepath")
+_MODULE_FILES: Final = (
+    ":(glob)**/*.mod",
+    ":(glob)**/*.sum",
+    ":(glob)**/go.work",
+    ":(glob)**/vendor/modules.txt",
+    ":(glob,exclude)**/testdata/**",
+)
+_EMPTY_TREES: Final = {  # by the length of an object's ID: SHA-1 and SHA-256
+    40: "4b825dc642cb6eb9a060e54bf8d69288fbee4904",
+    64: "6ef19b41225c5369f1c104d45d8d85efa9b057b53b14b4b9b939dd74decc5321",
+}
+_SAFE_ENVIRON: Final = {
+    "GIT_ALLOW_PROTOCOL": "none",  # This overrides the repository's own settings.
+    "GIT_NO_LAZY_FETCH": "1",
+    "GIT_OPTIONAL_LOCKS": "0",
+    "GIT_TERMINAL_PROMPT": "0",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Repository:
+    """A Git working tree. `git_dir` belongs to this tree, and `common_dir` to all trees of the repository."""
+
+    top: Path
+    git_dir: Path
+    common_dir: Path
+
+    @classmethod
+    def containing(cls, directory: Path) -> Repository | None:
+        """Return the working tree that contains `directory`, a real path, or None. Blocks."""
+        for top in (directory, *directory.parents):
+            if os.path.lexists(git_dir := top / ".git"):
+                if pointer := _read_pointer(git_dir):  # a linked worktree or a submodule
+                    git_dir = top / pointer.removeprefix("gitdir: ")
+                return cls(top, git_dir, git_dir / _read_pointer(git_dir / "commondir"))
+        return None
+
+    def watched_files(self, refs: Iterable[str]) -> list[Path]:
+        """Return the files and directories of which one changes after a fetch, a commit or a change of branch.
+
+        Git renames a new ref into place, which changes its directory. Those of `refs` are watched for a push too.
+        """
+        directories = ("refs/heads", "refs/tags", *map(posixpath.dirname, refs))
+        shared = ("config", "packed-refs", "reftable/tables.list", *directories)
+        own = ("HEAD", "FETCH_HEAD", "reftable/tables.list")
+        return list({*(self.common_dir / name for name in shared), *(self.git_dir / name for name in own)})
+
+
+def _read_pointer(file: Path) -> str:
+    with suppress(UserError):
+        return os.fsdecode(read_bounded(file, _MAX_POINTER_SIZE)).strip().replace("\0", "")
+    return ""
+
+
+class TrackedModule(NamedTuple):
+    """The IDs of a committed go.mod or go.work, and of its go.sum, or "" if it needs no modules from there."""
+
+    directory: str
+    mod_blob: str
+    sum_blob: str
+
+    @property
+    def blobs(self) -> list[str]:
+        return list(filter(None, [self.mod_blob, self.sum_blob]))
+
+
+@dataclass(frozen=True, slots=True)
+class CommitReader:
+    """Runs `git` in a repository. All methods raise UserError."""
+
+    repository: Repository
+    environ: Mapping[str, str]
+    timeout: float
+
+    async def refs(self) -> list[Ref]:
+        """Return all branches and tags. Of two names that differ in a number, the higher one comes first."""
+        fields = "%00".join(f"%({name})" for name in _REF_FIELDS)
+        places = "refs/heads", "refs/remotes", "refs/tags"
+        output = await self._git("for-each-ref", f"--format={fields}", "--sort=-version:refname", "--", *places)
+        rows = [row for line in os.fsdecode(output).split("\n") if len(row := line.split("\0")) == len(_REF_FIELDS)]
+        return [
+            Ref(name, target, int(at[:20]) if at.isdecimal() else 0, author, head == "*", upstream, worktree)
+            for name, target, at, author, head, upstream, worktree in rows
+        ]
+
+    async def tracked_modules(self, commit: str) -> list[TrackedModule]:
+        """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
+        empty_tree = _EMPTY_TREES.get(len(commit), "")
+        output = await self._git("diff-tree", "-r", "-z", empty_tree, commit, "--", *_MODULE_FILES)
+        fields = os.fsdecode(output).split("\0")
+        changes = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
+        blobs = {path: blob for (_, mode, _, blob, _), path in changes if mode.startswith("100")}
+        modules = []
+        for path, blob in blobs.items():
+            directory, name = posixpath.split(path)
+            sum_blob = blobs.get(f"{path.removesuffix('.mod')}.sum", "")
+            if name in ("go.mod", "go.work"):
+                is_vendored = _join(directory, "vendor/modules.txt") in blobs
+                modules.append(TrackedModule(directory, blob, "" if is_vendored else sum_blob))
+            elif name.endswith(".mod") and sum_blob:
+                modules.append(TrackedModule(directory, blob, sum_blob))
+        return modules
+
+    async def present_blobs(self, blobs: Iterable[str]) -> set[str]:
+        """Return those of `blobs` that the repository has. A partial clone lacks those it never checked out."""
+        request = "".join(f"{blob}\n" for blob in blobs).encode()
+        flags = "--objects", "--missing=allow-any", "--ignore-missing", "--stdin"
+        return set(os.fsdecode(await self._git("rev-list", *flags, stdin=request)).split())
+
+    async def go_files(self, commit: str, modules: Sequence[str], root: str | None) -> dict[str, bytes]:
+        """Return the go.mod, go.work and go.sum files of a project in `commit`, by their paths in the repository.
+
+        `modules` are the directories of its modules in the working tree. `root` is the project's own directory, if it
+        is in this repository; a go.work that the commit has there replaces `modules`.
+        """
+        found = {} if root is None else await self._read(commit, [root], ("go.work", "go.work.sum"))
+        if root is not None and (work := found.get(_join(root, "go.work"))) is not None:
+            modules = [_join(root, use) for use in uses_of(work, "go.work")]
+        return found | await self._read(commit, modules, ("go.mod", "go.sum"))
+
+    async def _read(self, commit: str, directories: Iterable[str], names: Sequence[str]) -> dict[str, bytes]:
+        paths = [_join(directory, name) for directory in dict.fromkeys(directories) for name in names]
+        paths = [path for path in paths if path.isprintable() and not path.startswith(("/", "../"))]
+        found = await self.objects([f"{commit}:{path}" for path in paths])
+        return {name.partition(":")[2]: content for name, content in found.items()}
+
+    async def objects(self, names: Sequence[str]) -> dict[str, bytes]:
+        """Return the contents of those of the objects `names` that are files."""
+        request = b"".join(os.fsencode(f"{name}\n") for name in names)
+        output = io.BytesIO(await self._git("cat-file", "--batch", stdin=request))
+        found: dict[str, bytes] = {}
+        for name in names:
+            _, kind, size = [b"", b"", *output.readline().split()][-3:]
+            if size.isdigit():  # Otherwise the line ends in "missing".
+                content = output.read(int(size) + 1)[:-1]
+                found |= {name: content} if kind == b"blob" else {}
+        return found
+
+    async def _git(self, *arguments: str, stdin: bytes = b"") -> bytes:
+        environ = {name: value for name, value in self.environ.items() if not name.upper().startswith("GIT_")}
+        try:
+            done = await run_bounded(
+                ["git", "-c", "core.fsmonitor=false", "-C", self.repository.top, *arguments],
+                cwd=None,
+                env=environ | _SAFE_ENVIRON,
+                timeout=self.timeout,
+                max_output=MAX_OUTPUT,
+                stdin=stdin,
+                low_priority=True,
+            )
+        except (OSError, LimitExceeded) as error:
+            raise UserError(f"cannot run `git {arguments[0]}`: {describe_error(error)}") from error
+        if done.status != 0:
+            reason = printable(done.stderr.decode(errors="replace").strip().partition("\n")[0])
+            raise UserError(f"`git {arguments[0]}` failed: {reason}")
+        return done.stdout
+
+
+def _join(directory: str, name: str) -> str:
+    return posixpath.normpath(posixpath.join(directory, name))

@@ -1,0 +1,100 @@
+"""Knows which needed files are in the data directory, where `go clean -modcache` cannot delete them."""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING, NamedTuple
+
+from p2pmods.protocol.replication.needs import Need
+from p2pmods.store.trust.evidence import SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.store.store import Store
+
+
+class KeptFile(NamedTuple):
+    """A file's size in bytes, and whether it needs no further verification against the checksum database."""
+
+    size: int
+    is_verified: bool
+
+
+class Inventory:
+    """Looks up needed files in the store and among the pinned files. Thread-safe.
+
+    Projects need tens of thousands of files and few of them change, so the verified ones are cached in memory.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.pinned_size = store.pinned.size
+        self._lock = threading.Lock()
+        self._verified: dict[str, KeptFile | None] = {}  # by name, for every file that has been looked up
+        self._stale: set[str] = set()
+        self._changes = 0
+        self._generation = store.generation
+        store.watch(self._on_rows_changed)
+
+    @property
+    def version(self) -> tuple[int, ...]:
+        """A value that changes whenever a result of `find` may have."""
+        return self._changes, self._store.generation, self._store.pinned.changes
+
+    def _on_rows_changed(self, keys: Iterable[FileKey]) -> None:
+        if self._verified and (names := [name for name in map(str, keys) if name in self._verified]):
+            self._stale.update(names)
+            self._changes += 1
+
+    def find(self, needs: Collection[Need]) -> dict[Need, KeptFile]:
+        """Return those of `needs` that are kept and not refused. Blocks. Raises StoreError.
+
+        A file that is not verified counts only if it has the need's hash.
+        """
+        with self._lock:
+            self._refresh({need.name for need in needs})
+            found = {need: self._verified[need.name] for need in needs}
+        return {need: file for need, known in found.items() if (file := known or self._find_by_hash(need))}
+
+    def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
+        """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
+        rows = filter(None, (self._store.file_rows.get(need.key, is_scan=True) for need in needs if need.is_zip))
+        return sum(row.size for row in rows if row.source.at > at and row.source.kind is not SourceKind.MODULE_CACHE)
+
+    def trim(self, needed: int) -> None:
+        """Empty the cache if it has far more than the `needed` number of files and their `.info` files."""
+        with self._lock:
+            if len(self._verified) > 3 * needed + 10_000:
+                self._verified = {}
+                self._changes += 1
+
+    def _refresh(self, names: set[str]) -> None:
+        if self._generation != (generation := self._store.generation):
+            self._generation, self._verified = generation, {}
+        while self._stale:
+            self._verified.pop(self._stale.pop(), None)
+        unknown = list(names.difference(self._verified))
+        self._verified.update(dict.fromkeys(unknown))  # From now on, changes to these files are noticed.
+        try:
+            sizes = self._store.file_rows.verified_sizes(unknown)
+        except BaseException:
+            self._stale.update(unknown)
+            raise
+        self._verified.update(
+            (name, KeptFile(size, True)) for name, size in sizes.items() if not self.is_refused(name)
+        )
+
+    def is_refused(self, name: str) -> bool:
+        """Return whether a rule or a mark forbids the use of the file."""
+        need = Need(name)
+        return self._store.policy.covers(need.path) and self._store.refusal(need.key) is not None
+
+    def _find_by_hash(self, need: Need) -> KeptFile | None:
+        if not need.h1 or self.is_refused(need.name):
+            return None
+        key, store = need.key, self._store
+        row = store.file_rows.get(key, is_scan=True)
+        size = row.size if row and row.h1 == need.h1 else store.pinned.size(key, need.h1)
+        return None if size is None else KeptFile(size, False)

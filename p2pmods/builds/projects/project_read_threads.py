@@ -1,0 +1,113 @@
+"""Reads the files of a client's project without letting a blocked read delay its requests.
+
+A read can block indefinitely: macOS shows a consent prompt for ~/Documents, and a network disk may be gone. The
+thread cannot be interrupted, so each directory gets one thread at a time, and nothing waits for a stuck directory.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, TypeVar
+from weakref import WeakValueDictionary
+
+import trio
+
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.supervision import error_boundary
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from pathlib import Path
+
+    from p2pmods.builds.projects.limits import SessionLimits
+
+T = TypeVar("T")
+
+_STALL_DURATION: Final = 0.1  # seconds without progress after which more threads take over the other directories
+
+
+@dataclass(eq=False)
+class _Directory:
+    """The state of the reads in one project directory."""
+
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    reads_finished: int = 0
+    is_stuck: bool = False
+
+
+class ProjectReader:
+    """Reads project files in a separate thread pool, so that blocked reads cannot starve the store."""
+
+    def __init__(self, limits: SessionLimits) -> None:
+        self._limits = limits
+        self._threads = trio.CapacityLimiter(limits.max_project_threads)
+        self._directories: WeakValueDictionary[Path, _Directory] = WeakValueDictionary()
+
+    async def read(self, directory: Path, read: Callable[[], T]) -> T | None:
+        """Call `read` in a thread after the earlier reads in `directory`. Return None if one of them is stuck."""
+        state = self._directories.setdefault(directory, _Directory())
+        if state.is_stuck:
+            return None
+        async with state.lock:
+            try:
+                return await trio.to_thread.run_sync(read, limiter=self._threads, abandon_on_cancel=True)
+            finally:
+                state.reads_finished += 1
+                state.is_stuck = False
+
+    async def wait_briefly(self, directory: Path, done: trio.Event) -> None:
+        """Wait until `done` is set, or mark `directory` as stuck if no read finishes within
+        `project_read_timeout`.
+        """
+        state = self._directories.setdefault(directory, _Directory())
+        while not (done.is_set() or state.is_stuck):
+            before = state.reads_finished
+            with lag_tolerant_timeout(self._limits.project_read_timeout):
+                await done.wait()
+            if state.lock.locked() and state.reads_finished == before:
+                state.is_stuck = True
+
+
+class DirectoryVisitor:
+    """Visits many directories, of which any number may block. One thread does that while none of them blocks.
+
+    A directory counts as stuck when its visit has taken `timeout` seconds. It is skipped until that visit ends.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        self._timeout = timeout
+        self._changed = threading.Condition()
+        self._deadlines: dict[str, float] = {}  # of the visits in progress
+
+    def visit_all(self, directories: Iterable[str], visit: Callable[[str], None]) -> set[str]:
+        """Call `visit` for each directory, and return those that are stuck. Blocks, but not indefinitely."""
+        with self._changed:
+            waiting = deque(directory for directory in directories if directory not in self._deadlines)
+            threads = 1
+            while waiting:
+                for _ in range(min(threads, len(waiting))):
+                    threading.Thread(target=self._work, args=(waiting, visit), daemon=True).start()
+                threads *= 2
+                before = len(waiting) + 1
+                while 0 < len(waiting) < before:
+                    before = len(waiting)
+                    self._changed.wait(_STALL_DURATION)
+            while (remaining := max(self._deadlines.values(), default=0) - time.monotonic()) > 0:
+                self._changed.wait(remaining)
+            return set(self._deadlines)
+
+    def _work(self, waiting: deque[str], visit: Callable[[str], None]) -> None:
+        directory = ""
+        while True:
+            with self._changed:
+                self._deadlines.pop(directory, None)
+                if not waiting:
+                    self._changed.notify_all()
+                    return
+                directory = waiting.popleft()
+                self._deadlines[directory] = time.monotonic() + self._timeout
+            with error_boundary("reading a project"):
+                visit(directory)

@@ -1,0 +1,121 @@
+"""Reports whether each project can build offline, and how many copies of it the team has."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.builds.projects.inventory import Inventory
+from p2pmods.go.gocmd.build_mode import missing_direct_files
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from p2pmods.base.reports.projects import (
+        CopiesReport,
+        ProjectReport,
+        ProjectsReport,
+        ProjectsSummary,
+        ReplicationReport,
+        TeamUseReport,
+    )
+    from p2pmods.builds.projects.follower import Follower
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
+    from p2pmods.protocol.replication.needs import Need
+    from p2pmods.proxy.fetch.cache_contents import LocalFiles
+    from p2pmods.store.store import Store
+
+MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one project
+
+
+class ProjectReports:
+    """The reports on `projects`, with or without a running node. All methods block and raise StoreError.
+
+    A node that replicates sets the attributes that describe its team. `copies` also takes whether the project is
+    ready on this machine.
+    """
+
+    def __init__(
+        self, projects: Projects, follower: Follower, used_files: UsedFiles, store: Store, local_files: LocalFiles
+    ) -> None:
+        self.projects = projects
+        self.follower = follower
+        self.used_files = used_files
+        self.inventory = Inventory(store)
+        self.copies: Callable[[KnownProject, bool], CopiesReport | None] = lambda _project, _is_ready: None
+        self.replication: Callable[[], ReplicationReport | None] = lambda: None
+        self.team_use: Callable[[ModuleVersion], TeamUseReport | None] = lambda _module: None
+        # Returns the files that each member of a team has announced.
+        self.announced: Callable[[str], Mapping[str, Iterable[Need]]] = lambda _team: {}
+        self._store = store
+        self._local_files = local_files
+
+    def report(self) -> ProjectsReport:
+        """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand."""
+        reports = [report for report in self._reports() if report["added"] or report["exists"]]
+        return {"projects": reports, "replication": self.replication()}
+
+    def summary(self) -> ProjectsSummary:
+        """Return `projects` of `status --json`."""
+        reports = [report for report in self._reports() if report["exists"]]
+        copies = [report["copies"] for report in reports if report["copies"] is not None]
+        return {
+            "count": len(reports),
+            "ready": sum(not report["missing"] for report in reports),
+            "announced": len(copies),
+            "partial": sum(item["partial"] for item in copies),
+            "single": sum(item["single"] > 0 for item in copies),
+            "min_copies": min((item["total"] for item in copies), default=None),
+            "min_online": min((item["online"] for item in copies), default=None),
+            "replication": self.replication(),
+        }
+
+    def _reports(self) -> list[ProjectReport]:
+        self.follower.check_trees()  # A go.sum may have changed a moment ago.
+        projects = self.projects.all()
+        needs = {need for project in projects for need in project.build}
+        others = {need: need.key for need in needs.difference(self.inventory.find(needs))}
+        marks = {need: mark for need, key in others.items() if (mark := self._local_files.refusal(key))}
+        absent = self._find_absent(others) | marks.keys()
+        reports: list[ProjectReport] = []
+        for project in projects:
+            direct = self._find_missing_direct(project)
+            missing = [need.name for need in project.build if need in absent or need.name in direct]
+            refused = [marks[need] for need in project.build if need in marks]
+            reports.append(
+                {
+                    "directory": project.directory,
+                    "at": project.at,
+                    "modules": sum(need.is_zip for need in project.build),
+                    "missing": len(missing) or int(bool(project.problem)),
+                    "names": missing[:MAX_MISSING_NAMES],
+                    "refused": len(refused),
+                    "refusal": refused[0].summary if refused else "",
+                    "direct": len(direct),
+                    "problem": project.problem,
+                    "added": project.is_added,
+                    "local": project.is_local,
+                    "exists": project.directory not in self.projects.missing,
+                    "copies": self.copies(project, not missing and not project.problem),
+                }
+            )
+        return reports
+
+    def _find_absent(self, keys: Mapping[Need, FileKey]) -> set[Need]:
+        """Return the needs that have no copy with their hash, not even in Go's module cache."""
+        if not keys:
+            return set()
+        held = self._local_files.filter_held(list(keys.values()))
+        # The store and the pinned files may have a private version with another hash, if its tag was moved.
+        doubtful = self._store.filter_stored(held) | dict(self._store.pinned.hashes()).keys()
+        return {
+            need
+            for need, key in keys.items()
+            if key not in held or (key in doubtful and not self._local_files.has_usable(key, need.h1 or None))
+        }
+
+    def _find_missing_direct(self, project: KnownProject) -> set[str]:
+        if project.problem or project.directory in self.projects.missing:  # Its cache may be on the same disk.
+            return set()
+        return set(missing_direct_files(project.modes, [need.name for need in project.build], self.follower.environ))

@@ -1,0 +1,231 @@
+"""Works out which files a project's Git repositories need besides those of the project's working tree.
+
+The `fetched` needs are the project's own in the commits that the user will merge next, and count as part of the
+project. The `rest` are those of all modules at the refs that `refs.py` chooses, so that a release, another branch or
+another module also builds during an outage.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.errors import MalformedData, UserError
+from p2pmods.builds.projects.commits import CommitReader
+from p2pmods.builds.projects.refs import next_to_merge, worth_keeping
+from p2pmods.builds.projects.registry import Needs
+from p2pmods.builds.projects.required_files import toolchain_for
+from p2pmods.go.gocmd.project import load_go_sum, without_replaced
+from p2pmods.go.gomod.modfile import parse_go_mod
+from p2pmods.protocol.replication.needs import MAX_NEEDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from pathlib import Path
+
+    from p2pmods.builds.projects.commits import Repository, TrackedModule
+    from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.refs import Ref
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.go.gocmd.toolchain_selection import LocalGo
+    from p2pmods.protocol.replication.needs import Need
+
+MAX_MODULES: Final = 2000  # distinct states of go.mod and go.sum that are read from one repository
+MAX_REST: Final = 10_000  # files
+_BATCH_SIZE: Final = 16  # modules that one `git` command reads
+
+
+@dataclass(frozen=True, slots=True)
+class Checkout:
+    """A project's directory `root`, and the directories of its `modules` by repository. All are real paths.
+
+    `environ` and `local_go` decide whether it needs a toolchain. `local_go` blocks.
+    """
+
+    root: Path
+    modules: Mapping[Repository, Sequence[Path]]
+    is_vendored: bool
+    environ: Mapping[str, str]
+    local_go: Callable[[], LocalGo]
+
+
+@dataclass(slots=True)
+class _Cache:
+    """The modules `tracked` at each chosen ref of one repository, and the `rest` that was computed from `inputs`."""
+
+    tracked: dict[str, list[TrackedModule]] = field(default_factory=dict)
+    inputs: int | None = None
+    rest: tuple[Need, ...] = ()
+
+
+class RepositoryNeeds:
+    """Reads the repositories of `projects`. `environ` is the node's environment."""
+
+    def __init__(self, projects: Projects, environ: Mapping[str, str], limits: ProjectLimits) -> None:
+        self._projects = projects
+        self._environ = environ
+        self._limits = limits
+        self._caches: dict[str, dict[Repository, _Cache]] = {}  # by project; projects in one repository share one
+
+    async def update(self, project: KnownProject, checkout: Checkout, problems: list[UserError]) -> list[Path]:
+        """Update the project's `fetched` and `rest` needs, and return the files to watch for changes.
+
+        If a commit cannot be read, the reason is added to `problems`, and the earlier needs stay.
+        """
+        problems_before = len(problems)
+        watched: list[Path] = []
+        fetched: list[Need] = []
+        rest: list[Need] = []
+        for repository, cache in self._caches_for(project, checkout).items():
+            reader = CommitReader(repository, self._environ, self._limits.read_timeout)
+            refs: list[Ref] = []
+            chosen: list[Ref] = []
+            try:
+                refs = await reader.refs()
+                chosen = await trio.to_thread.run_sync(self._choose_refs, project, refs)
+                fetched += await _read_fetched(reader, next_to_merge(refs), checkout, problems)
+                rest += await self._read_rest(reader, cache, chosen, project, checkout)
+            except UserError as error:
+                problems.append(error)
+                rest += project.rest
+            # A remote's ref is not chosen while a local branch has the same commit, but a fetch may move it.
+            remotes = {f"refs/remotes/{ref.remote}/HEAD" for ref in refs if ref.remote}
+            watched += repository.watched_files([*remotes, *(ref.name for ref in (*chosen, *next_to_merge(refs)))])
+        if len(problems) > problems_before:
+            fetched += project.fetched
+        await trio.to_thread.run_sync(
+            self._projects.update_commits,
+            project.directory,
+            tuple(dict.fromkeys(fetched))[:MAX_NEEDS],
+            tuple(dict.fromkeys(rest))[:MAX_REST],
+        )
+        return watched
+
+    def _caches_for(self, project: KnownProject, checkout: Checkout) -> dict[Repository, _Cache]:
+        directories = {known.directory for known in self._projects.all()}
+        self._caches = {name: caches for name, caches in self._caches.items() if name in directories}
+        existing = {repository: cache for caches in self._caches.values() for repository, cache in caches.items()}
+        caches = {repository: existing.get(repository) or _Cache() for repository in checkout.modules}
+        self._caches[project.directory] = caches
+        return caches
+
+    def _is_allowed(self, project: KnownProject, directory: str) -> bool:
+        """Return whether the project's needs may include those of `directory`, which teammates would learn of."""
+        return project.is_local or not self._projects.is_withheld(directory)
+
+    def _choose_refs(self, project: KnownProject, refs: Sequence[Ref]) -> list[Ref]:
+        allowed = [ref for ref in refs if not ref.worktree or self._is_allowed(project, ref.worktree)]
+        return worth_keeping(allowed, now=time.time())
+
+    async def _read_rest(
+        self, reader: CommitReader, cache: _Cache, refs: Sequence[Ref], project: KnownProject, checkout: Checkout
+    ) -> tuple[Need, ...]:
+        tracked = {}
+        for ref in refs:
+            with suppress(UserError):  # A tag need not name a commit, and a partial clone may lack the trees.
+                known = cache.tracked.get(ref.target)
+                tracked[ref.target] = await reader.tracked_modules(ref.target) if known is None else known
+        cache.tracked = tracked
+        modules = await trio.to_thread.run_sync(self._choose_modules, project, reader.repository.top, tracked)
+        present = await reader.present_blobs(blob for module in modules for blob in module.blobs)
+        modules = [module for module in modules if present.issuperset(module.blobs)]
+        inputs = hash((*modules, project.settings))
+        if inputs != cache.inputs:
+            collector = _Collector(checkout)
+            for start in range(0, len(modules), _BATCH_SIZE):
+                await collector.read(reader, modules[start : start + _BATCH_SIZE])
+            cache.rest = await trio.to_thread.run_sync(self._projects.share, collector.needs())
+            cache.inputs = inputs
+        return cache.rest
+
+    def _choose_modules(
+        self, project: KnownProject, top: Path, tracked: Mapping[str, Sequence[TrackedModule]]
+    ) -> list[TrackedModule]:
+        """Return the modules to read in order of priority: first those that the user builds, at all refs."""
+        modules = dict.fromkeys(module for modules in tracked.values() for module in modules)
+        paths = {name: os.path.normcase(top / name) for name in {module.directory for module in modules}}
+        allowed = {name for name, path in paths.items() if self._is_allowed(project, path)}
+        built = {known.real_path for known in self._projects.all()}
+        chosen = [module for module in modules if module.directory in allowed]
+        return sorted(chosen, key=lambda module: paths[module.directory] not in built)[:MAX_MODULES]
+
+
+async def _read_fetched(
+    reader: CommitReader, refs: Sequence[Ref], checkout: Checkout, problems: list[UserError]
+) -> list[Need]:
+    top = reader.repository.top
+    root = checkout.root.relative_to(top).as_posix() if checkout.root.is_relative_to(top) else None
+    modules = [path.relative_to(top).as_posix() for path in checkout.modules[reader.repository]]
+    fetched: list[Need] = []
+    for commit in dict.fromkeys(ref.target for ref in refs):
+        try:
+            files = await reader.go_files(commit, modules, root)
+            if checkout.is_vendored:
+                files = {name: data for name, data in files.items() if not name.endswith(".sum")}
+            fetched += (await trio.to_thread.run_sync(_needs_in, files, checkout)).listed
+        except UserError as error:
+            problems.append(error)
+    return fetched
+
+
+class _Collector:
+    """Collects the needs of many modules. They have most lines of go.sum in common, so each line is parsed once."""
+
+    def __init__(self, checkout: Checkout) -> None:
+        self._checkout = checkout
+        self._lines: set[bytes] = set()
+        self._needs: dict[Need, bool] = {}  # whether a build reads each
+
+    def needs(self) -> tuple[Need, ...]:
+        """Return the needs. Zips that go.sum lists only for the tests of dependencies come last."""
+        return tuple(sorted(self._needs, key=lambda need: need.is_zip and not self._needs[need]))[:MAX_REST]
+
+    async def read(self, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:
+        """Add the needs of `modules`. One that is too large or malformed does not affect the others."""
+        if len(self._needs) >= MAX_REST:
+            return
+        try:
+            blobs = await reader.objects([blob for module in modules for blob in module.blobs])
+        except UserError:
+            if len(modules) == 1:
+                return
+            for module in modules:
+                await self.read(reader, [module])
+        else:
+            await trio.to_thread.run_sync(self._add, modules, blobs)
+
+    def _add(self, modules: Sequence[TrackedModule], blobs: Mapping[str, bytes]) -> None:
+        for module in modules:
+            stop_if_cancelled()
+            lines = [line for line in blobs.get(module.sum_blob, b"").split(b"\n") if line not in self._lines]
+            files = {"go.mod": blobs.get(module.mod_blob, b""), "go.sum": b"\n".join(lines)}
+            with suppress(UserError):
+                listed, build = _needs_in(files, self._checkout)
+                self._needs |= {need: False for need in listed if need not in self._needs}
+                self._needs |= dict.fromkeys(build, True)
+                self._lines.update(map(_go_sum_line, listed))
+
+
+def _go_sum_line(need: Need) -> bytes:
+    module = need.key.module
+    return f"{module.path} {module.version}{'' if need.is_zip else '/go.mod'} {need.h1}".encode()
+
+
+def _needs_in(files: Mapping[str, bytes], checkout: Checkout) -> Needs:
+    """Return the needs of a project's committed go.mod, go.work and go.sum files. Blocks. Raises UserError."""
+    try:
+        parsed = {name: parse_go_mod(data, is_main=True) for name, data in files.items() if not name.endswith(".sum")}
+    except MalformedData as error:
+        raise UserError(str(error)) from error
+    mods = [mod for name, mod in parsed.items() if name.endswith("go.mod")]
+    work = next((mod for name, mod in parsed.items() if name.endswith("go.work")), None)
+    lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum"))
+    sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
+    _, toolchain = toolchain_for(work, mods, checkout.environ, checkout.local_go())
+    return Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)

@@ -1,0 +1,252 @@
+"""The files that this machine's `go` commands have used recently, which are saved in DATA/used.json.
+
+A working day needs more than the projects' go.sum files list: tools, for example, and the metadata that
+`go list -m all` reads. A central proxy would have those, so the team keeps them too. They are recorded by the
+directory of their command, so that they are forgotten if the user makes that project local or removes it.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
+from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.protocol.replication.needs import MAX_NAME, Need, parse_need
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from pathlib import Path
+
+    from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.sessions import Session
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.store.module_cache import ModuleCache
+
+FILE_NAME: Final = "used.json"
+MAX_FILE_SIZE: Final = 64 << 20  # bytes
+MAX_FILES: Final = 50_000  # in all directories; beyond this, the least recently used ones are forgotten
+MAX_RUNNING_TOOLS: Final = 1000
+TOOL_TIMEOUT: Final = 60.0  # seconds after which a tool that is still running is assumed to have been built
+_DAY: Final = 86400  # seconds; a use is recorded to the day, so that repeating a command changes nothing
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """The real path of a command's directory, or "" if the command was not identified, and its private patterns."""
+
+    directory: str = ""
+    private: tuple[PrivateLists, ...] = ()
+
+
+@lru_cache(256)
+def _interned(caller: Caller) -> Caller:
+    """Return one object for all equal callers, because each used file keeps its caller in memory."""
+    return caller
+
+
+class UsedFiles:
+    """The recently used files. `version` changes whenever one is added.
+
+    An owner that calls `run` also sets `is_wanted`, which returns whether the user has agreed to announce them.
+    """
+
+    def __init__(
+        self,
+        data: Path,
+        projects: Projects,
+        module_cache: ModuleCache | None,
+        clock: Callable[[], float],
+        limits: ProjectLimits,
+    ) -> None:
+        self.version = 0
+        self.is_wanted: Callable[[], bool] | None = None
+        self._file = data / FILE_NAME
+        self._projects = projects
+        self._module_cache = module_cache
+        self._clock = clock
+        self._limits = limits
+        self._updating = trio.Lock()
+        self._seen: dict[str, KnownProject] = {}
+        self._withheld: frozenset[str] = frozenset()
+        self._days: Mapping[tuple[Caller, Need], int] | None = None  # It is replaced, never changed.
+        self._served: dict[Session | None, dict[FileKey, str | None]] = {}
+        self._tools: BoundedDict[Session, tuple[list[str], float]] = BoundedDict(MAX_RUNNING_TOOLS)
+        self._walked: BoundedDict[object, int] = BoundedDict(10 * limits.max_projects)  # the day of each walk
+
+    @property
+    def is_recording(self) -> bool:
+        return self.is_wanted is not None and self.is_wanted()
+
+    def record_file(self, session: Session | None, result: FetchResult) -> None:
+        """Record that a client on this machine has received a file."""
+        if self.is_wanted is not None:
+            self._served.setdefault(session, {})[result.key] = result.h1
+
+    def record_tools(self, session: Session, targets: Iterable[str]) -> None:
+        """Record the arguments of `go run` or `go install`, which do not request the files that they have cached."""
+        if self.is_wanted is not None and (tools := [target for target in targets if "@" in target]):
+            self._tools[session] = tools, trio.current_time() + TOOL_TIMEOUT
+
+    def recent(self) -> list[tuple[Caller, Need]]:
+        """Return the uses that teammates may learn of, the most recent first. Blocks."""
+        return self._recent() if self.is_recording else []
+
+    async def names(self) -> set[str]:
+        """Return the names of the recently used files, including those that were served a moment ago."""
+        await self.update()
+        return {need.name for _, need in await trio.to_thread.run_sync(self._recent)}
+
+    def _recent(self) -> list[tuple[Caller, Need]]:
+        self._projects.all()  # This reads which projects are withheld.
+        days = self._still_valid(self._load())
+        return sorted(days, key=lambda use: -days[use])
+
+    def _still_valid(self, days: Mapping[tuple[Caller, Need], int]) -> dict[tuple[Caller, Need], int]:
+        oldest = _day(self._clock() - self._limits.project_ttl)
+        allowed = set(filter(self._may_announce, {caller for caller, _ in days}))
+        return {use: day for use, day in days.items() if day >= oldest and use[0] in allowed}
+
+    def _may_announce(self, caller: Caller) -> bool:
+        if not caller.directory:  # It may have been any project's command, for example in a container.
+            return not self._projects.withheld
+        return not self._projects.is_withheld(caller.directory)
+
+    async def run(self) -> None:
+        """Save what is recorded, until canceled."""
+        self._seen = {project.directory: project for project in await trio.to_thread.run_sync(self._projects.all)}
+        while True:
+            await trio.sleep_until(next_tick(self._limits.poll_interval))
+            await self.update()
+
+    async def update(self) -> None:
+        """Save what has been recorded, and the module graphs of the projects that have been used since."""
+        served, self._served = self._served, {}
+        tools = self._take_finished_tools()
+        before, self._seen = self._seen, {project.directory: project for project in self._projects.all()}
+        built = [project for name, project in self._seen.items() if before.get(name) is not project]
+        withheld, self._withheld = self._withheld, self._projects.withheld
+        has_news = served or tools or built or withheld != self._withheld
+        async with self._updating:
+            if has_news and self.is_recording:
+                await trio.to_thread.run_sync(self._add, served, tools, built)
+
+    def _take_finished_tools(self) -> set[tuple[Caller, str]]:
+        tools = set[tuple[Caller, str]]()
+        for session, (targets, deadline) in list(self._tools.items()):
+            if session.has_ended or trio.current_time() >= deadline:
+                del self._tools[session]
+                tools.update((_caller(session), target) for target in targets)
+        return tools
+
+    def _add(
+        self,
+        served: Mapping[Session | None, Mapping[FileKey, str | None]],
+        tools: Iterable[tuple[Caller, str]],
+        built: Iterable[KnownProject],
+    ) -> None:
+        today = _day(self._clock())
+        new = {
+            (_caller(session), _need(key, h1)): today
+            for session, files in served.items()
+            for key, h1 in files.items()
+        }
+        if (cache := self._module_cache) is not None:
+            for caller, target in tools:
+                if (tool := find_tool(cache, target)) and self._is_first_walk((caller, tool), today):
+                    new |= {(caller, need): today for need in _cached(cache, tool_files(cache, tool))}
+            for project in built:
+                caller = _interned(Caller(project.real_path, project.settings.private))
+                if self._is_first_walk((caller, hash(project.build)), day := _day(project.at)):
+                    new |= {(caller, need): day for need in _graph_of_project(cache, project)}
+        days = self._load()
+        new = {use: day for use, day in new.items() if day > days.get(use, -1) and len(use[1].name) < MAX_NAME}
+        if (valid := self._still_valid({**days, **new})) != days:
+            self._save(valid)
+
+    def _is_first_walk(self, graph: object, day: int) -> bool:
+        is_first = self._walked.get(graph) != day
+        self._walked[graph] = day
+        return is_first
+
+    def _load(self) -> Mapping[tuple[Caller, Need], int]:
+        if self._days is None:
+            try:
+                self._days = read_json(self._file, MAX_FILE_SIZE, _parse) or {}
+            except BrokenFile as error:
+                log.warning("failed to read the list of used modules; starting a new one", reason=str(error))
+                with suppress(OSError):
+                    error.back_up()
+                self._days = {}
+        return self._days
+
+    def _save(self, days: Mapping[tuple[Caller, Need], int]) -> None:
+        newest = sorted(days.items(), key=lambda item: item[1])[-MAX_FILES:]
+        shared: dict[Need, Need] = {}  # Most files are used in several directories, and need only one object.
+        self._days = {(caller, shared.setdefault(need, need)): day for (caller, need), day in newest}
+        self.version += 1
+        try:
+            write_private_json(self._file, _to_json(self._days))
+        except OSError as error:
+            log.warning("failed to save the list of used modules; changes will be lost on restart", reason=str(error))
+
+
+def _day(at: float) -> int:
+    return math.floor(at / _DAY)
+
+
+def _caller(session: Session | None) -> Caller:
+    return _interned(Caller() if session is None else Caller(session.directory, without_goproxy(session.private)))
+
+
+def _need(key: FileKey, h1: str | None) -> Need:
+    """Return the file to keep. An `.info` file cannot be verified, so it is kept and copied with its go.mod."""
+    return Need(str(FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key), h1 or "")
+
+
+def _cached(cache: ModuleCache, keys: Iterable[FileKey]) -> list[Need]:
+    return [_need(key, cache.read_h1(key)) for key in keys if cache.find(key) is not None]
+
+
+def _graph_of_project(cache: ModuleCache, project: KnownProject) -> list[Need]:
+    """Return the cached metadata of the versions in the project's module graph that its go.sum does not list."""
+    listed = {need.name for need in project.listed}
+    graph = graph_of(cache, (need.key.module for need in project.build if need.is_zip))
+    unlisted = [module for module in graph if f"{module}.mod" not in listed]
+    return _cached(cache, (FileKey(module, kind) for module in unlisted for kind in (FileKind.INFO, FileKind.MOD)))
+
+
+def _to_json(days: Mapping[tuple[Caller, Need], int]) -> list[dict[str, Any]]:
+    files: dict[Caller, dict[str, int]] = {}
+    for (caller, need), day in days.items():
+        files.setdefault(caller, {})[need.line.decode().removesuffix("\n")] = day
+    return [
+        {
+            "directory": caller.directory,
+            "private": encode_lists(caller.private),
+            "days": used,
+        }
+        for caller, used in files.items()
+    ]
+
+
+def _parse(saved: Any) -> dict[tuple[Caller, Need], int]:
+    days = {}
+    for item in saved:
+        caller = Caller(str(item["directory"]), decode_lists(item["private"]))
+        days.update({(caller, parse_need(line)): int(day) for line, day in item["days"].items()})
+    return days

@@ -1,0 +1,243 @@
+"""Copies files from peers for other machines' sake.
+
+A copy is verified like any other file from a peer. It never comes from an upstream, so the only upstream requests
+that a peer can cause are checksum lookups.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.request_context import unattended
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.errors import PeerError, SourceError, StoreError, SumdbError, describe_error
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.mesh.all_meshes import directories
+from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+from p2pmods.protocol.directory.replication_queue import Copy
+from p2pmods.protocol.transfer.messages import KINDS, GetByHash
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.proxy.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
+from p2pmods.proxy.ingest.spool import Spool
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Sequence
+
+    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.protocol.directory.limits import SeedLimits
+    from p2pmods.protocol.directory.messages import Holder
+    from p2pmods.protocol.replication.needs import Need
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+    from p2pmods.proxy.ingest.ingester import Ingester
+    from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.proxy.ingest.streaming_gate_lookups import StreamProver
+    from p2pmods.proxy.maintenance.disk_limit import DiskLimiter
+    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.store.store import Store
+
+# How many times its announced size a file may have. Two zips with the same contents can be compressed differently.
+SIZE_TOLERANCE: Final = 2
+
+
+class Copier:
+    """Downloads copies. `zips_copied` counts the zips.
+
+    `peer_sumdb` looks up their records while the node is in the public swarm, where anyone may request copies.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        fetcher: Fetcher,
+        private_modules: PrivateModuleFetcher,
+        ingester: Ingester,
+        sumdb: SumdbClient,
+        stream_prover: StreamProver,
+        *,
+        disk_limiter: DiskLimiter,
+        peer_sumdb: PeerSumdbClient | None,
+        meshes: Callable[[], Sequence[Mesh]],
+        limits: SeedLimits,
+    ) -> None:
+        self.zips_copied = 0
+        self._store = store
+        self._fetcher = fetcher
+        self._private_modules = private_modules
+        self._ingester = ingester
+        self._sumdb = sumdb
+        self._stream_prover = stream_prover
+        self._disk_limiter = disk_limiter
+        self._peer_sumdb = peer_sumdb
+        self._meshes = meshes
+        self._limits = limits
+        self._copy_log = FailureLog("failed to copy a module for peers; will retry")
+
+    async def copy_requested(self, copy: Copy) -> bool:
+        """Copy a version from the first swarm that delivers it. Return True if it succeeded or is not wanted."""
+        return await self._attempt(copy.module, partial(self._copy_from_any_swarm, copy))
+
+    async def find_available(self, mesh: Mesh, needs: Collection[Need]) -> list[list[Need]]:
+        """Return those of `needs` that this machine or a teammate can supply now, grouped by module version."""
+        keys = await trio.to_thread.run_sync(lambda: {need: need.key for need in sorted(needs)})
+        local = await trio.to_thread.run_sync(self._fetcher.local_files.filter_held, list(keys.values()))
+        public = [key for need, key in keys.items() if not need.h1 and key not in local]
+        private = [
+            GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
+            for need, key in keys.items()
+            if (digest := h1_digest(need.h1)) is not None
+        ]
+        found = {
+            *local,
+            *await mesh.lookups.locate_all(public),
+            *(await mesh.by_hash.locate(private) if private else ()),
+        }
+        versions: dict[ModuleVersion, list[Need]] = {}
+        for need, key in keys.items():
+            if key in found:
+                versions.setdefault(key.module, []).append(need)
+        return list(versions.values())
+
+    async def copy_needs(self, mesh: Mesh, needs: Sequence[Need]) -> None:
+        """Copy the announced files of one module version from the team of `mesh`."""
+        await self._attempt(needs[0].key.module, partial(self._copy_needs, mesh, needs))
+
+    async def _attempt(self, module: ModuleVersion, copy: Callable[[], Awaitable[None]]) -> bool:
+        with error_boundary("replication", module=str(module)), unattended():
+            try:
+                with trio.fail_after(self._limits.copy_timeout):
+                    await copy()
+            except (PeerError, SourceError, SumdbError, StoreError, trio.TooSlowError) as error:
+                self._copy_log.failed(describe_error(error), module=str(module))
+            else:
+                return True
+        return False
+
+    async def _copy_needs(self, mesh: Mesh, needs: Sequence[Need]) -> None:
+        public = []
+        for need in needs:
+            key = need.key
+            if need.h1:
+                await self._copy_private(mesh, need)
+            elif self._fetcher.local_files.is_held(key):
+                with suppress(FetchFailed):  # This links it from Go's module cache.
+                    await self._fetcher.get(key, cached_only=True)
+            else:
+                public.append(need)
+        if public:
+            zip_sizes = [need.size for need in public if need.key.kind is FileKind.ZIP]
+            copy = Copy(public[0].key.module, with_zip=bool(zip_sizes))
+            await self._copy_from(mesh, copy, max(zip_sizes, default=0) * SIZE_TOLERANCE)
+
+    async def _copy_private(self, mesh: Mesh, need: Need) -> None:
+        """Store a private file under its hash, where it is evicted before those that local builds have used."""
+        key, pinned, max_size = need.key, self._store.pinned, need.size * SIZE_TOLERANCE
+        if pinned.has(key, need.h1) or not mesh.policy.is_team_module(key.module.path):
+            return
+        if not await trio.to_thread.run_sync(pinned.has_room_for_copy, max_size):
+            raise StoreError("there is no room for more copies of private modules")
+        if await self._private_modules.copy(mesh, key, need.h1, max_size):
+            pinned.mark_expendable(key, need.h1)
+
+    async def _copy_from_any_swarm(self, copy: Copy) -> None:
+        failure = PeerError("", "no peer is online")
+        for mesh in directories(self._meshes()):
+            try:
+                return await self._copy_from(mesh, copy)
+            except PeerError as error:
+                failure = error
+        raise failure
+
+    async def _copy_from(self, mesh: Mesh, copy: Copy, max_size: float = math.inf) -> None:
+        """Copy the files of one version that are still missing, but no zip of more than `max_size` bytes."""
+        if not mesh.policy.may_look_up(copy.module.path):
+            return
+        missing = [key for key in copy.file_keys if not self._store.marks(key) and not self._is_cached(mesh, key)]
+        if not missing:
+            return
+        found = await mesh.lookups.locate_all(copy.file_keys)
+        holders = {
+            key: [holder for holder in candidates if self._is_usable_provider(mesh, holder)]
+            for key, candidates in found.items()
+        }
+        await self._copy_metadata(
+            mesh, copy, [holder.node for candidates in holders.values() for holder in candidates]
+        )
+        for key in missing:
+            if key.kind is FileKind.ZIP:
+                await self._copy_nearest_zip(mesh, key, holders.get(key, []), max_size)
+                self.zips_copied += 1
+
+    def _is_cached(self, mesh: Mesh, key: FileKey) -> bool:
+        pending = self._fetcher.get_uncommitted(key) if key.kind is FileKind.ZIP else None
+        return (pending is not None and pending.proven) or any(
+            map(mesh.policy.may_upload, self._store.indexed_copies(key))
+        )
+
+    def _is_usable_provider(self, mesh: Mesh, holder: Holder) -> bool:
+        is_over_vpn = mesh.links.local_host(holder.node) in mesh.policy.vpn_addresses
+        return holder.node != mesh.node_id and not mesh.bans.is_banned(holder.node) and not is_over_vpn
+
+    async def _copy_metadata(self, mesh: Mesh, copy: Copy, nodes: Sequence[str]) -> None:
+        """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""
+        mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
+        if self._is_cached(mesh, mod) and self._sumdb.cached_proof(copy.module) is not None:
+            return
+        found = await mesh.lookups.first_metadata(
+            mod, list(dict.fromkeys(nodes))[: mesh.context.limits.download.max_providers], held_only=True
+        )
+        if found is None:
+            if copy.with_zip:  # Peers that have the zip may lack the `.mod`.
+                return
+            raise PeerError("", "no peer has its go.mod file")
+        if found[1].record is None:
+            await self._look_up(copy.module)
+        for key in (mod, info):
+            if not self._store.indexed_copies(key):
+                node, metadata = found
+                bans, at = mesh.bans, time.time()
+                await ingest_peer_metadata(self._ingester, self._sumdb, bans, key, node, metadata, at=at)
+
+    async def _look_up(self, module: ModuleVersion) -> None:
+        """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""
+        is_public = any(mesh.policy.is_public for mesh in self._meshes())
+        if is_public and self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
+            await self._peer_sumdb.start(module).wait()
+
+    async def _copy_nearest_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder], max_size: float) -> None:
+        """Copy a zip, over a VPN only if no other provider delivers it."""
+        nearby = [holder for holder in holders if not mesh.policy.is_over_vpn(holder.node)]
+        if nearby and nearby != holders:
+            with suppress(PeerError):
+                return await self._copy_zip(mesh, key, nearby, max_size)
+        return await self._copy_zip(mesh, key, holders, max_size)
+
+    async def _copy_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder], max_size: float) -> None:
+        holders = [holder for holder in holders if holder.size <= max_size]
+        if (
+            problem := self._disk_limiter.full_reason(max((holder.size for holder in holders), default=0))
+        ) is not None:
+            raise StoreError(problem)
+        await self._look_up(key.module)
+        with self._stream_prover.gate_for_peers(mesh, key) as gate:
+            buffer = PieceBuffer(Spool(self._store.temp), gate)
+            try:
+                providers = await mesh.receiver.from_holders(key, holders, buffer, None)
+                if buffer.storage.size > max_size:
+                    raise PeerError(providers[0], "the zip is larger than announced")
+                content, at = buffer.storage.content(), time.time()
+                await ingest_peer_zip(
+                    self._ingester, mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
+                )
+            except BaseException:
+                buffer.discard()
+                raise

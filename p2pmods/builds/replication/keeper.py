@@ -1,0 +1,250 @@
+"""Fetches the files that this machine's projects need into the store, before a build asks for them.
+
+A file in Go's module cache is linked into the store, so that it survives `go clean -modcache`. Any other comes from
+teammates, the bucket or a proxy. Nobody is at the terminal, so version control and credential commands never run.
+
+The files in `extras.py` come last, and only as far as there is room. Anyone who can push a branch decides what a
+repository needs, so there is also a daily limit on their downloads.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from p2pmods.base.concurrency.backoff import Backoff
+from p2pmods.base.concurrency.request_context import unattended
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import StoreError
+from p2pmods.builds.replication.extras import is_hidden
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.semver import sort_key
+from p2pmods.protocol.replication.needs import Need
+from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.store.eviction_and_withdrawal import Demand
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from p2pmods.base.problems import Problem
+    from p2pmods.builds.projects.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.replication.extras import Extras
+    from p2pmods.builds.replication.gate import CopyGate
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+    from p2pmods.proxy.fetch.prefetch import Prefetcher
+
+_DAY: Final = 86400  # seconds
+_REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
+
+
+class _Missing(NamedTuple):
+    """A file to fetch, with its hash in go.sum. `is_required` means that a build is known to read it, or may soon."""
+
+    h1: str
+    is_required: bool
+    demand: Demand = Demand.OWN
+
+
+@dataclass(frozen=True, slots=True)
+class _Attempts:
+    """The attempts at a file that is still missing. `is_temporary` means that another source may bring it."""
+
+    count: int = 0
+    next_at: float = -math.inf
+    is_temporary: bool = False
+
+
+class Keeper:
+    """A background task that fetches the missing files of the known projects.
+
+    `sources` returns a name for each source that is reachable now. `budget` returns the bytes that this machine's
+    own files may take, down to a given demand. `problem` says why files of the projects are left missing.
+    """
+
+    def __init__(
+        self,
+        projects: Projects,
+        inventory: Inventory,
+        fetcher: Fetcher,
+        prefetcher: Prefetcher,
+        private_modules: PrivateModuleFetcher | None,
+        gate: CopyGate,
+        *,
+        extras: Extras,
+        budget: Callable[[Demand], float],
+        privacy: Privacy,
+        sources: Callable[[], frozenset[str]],
+        limits: ProjectLimits,
+    ) -> None:
+        self.problem: Problem | None = None
+        self._projects = projects
+        self._inventory = inventory
+        self._fetcher = fetcher
+        self._prefetcher = prefetcher
+        self._private_modules = private_modules
+        self._gate = gate
+        self._extras = extras
+        self._budget = budget
+        self._privacy = privacy
+        self._sources = sources
+        self._limits = limits
+        self._attempts: dict[FileKey, _Attempts] = {}
+        self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
+
+    async def run(self) -> None:
+        """Fetch missing files until canceled."""
+        state: object = None
+        missing: dict[FileKey, _Missing] = {}
+        sources, next_at = frozenset[str](), -math.inf
+        while True:
+            await trio.sleep_until(next_tick(self._limits.poll_interval))
+            if state != self._state():
+                await self._gate.wait_idle()
+                before = missing
+                with suppress(StoreError):  # The disk check reports it.
+                    state, missing = self._state(), await trio.to_thread.run_sync(self._find_missing)
+                self._attempts = {
+                    key: tried for key, tried in self._attempts.items() if missing.get(key) == before[key]
+                }
+                next_at = -math.inf
+            known, sources = sources, self._sources() if missing else sources
+            if not sources <= known:
+                self._attempts = {key: tried for key, tried in self._attempts.items() if not tried.is_temporary}
+                next_at = -math.inf
+            if (now := trio.current_time()) < next_at:  # A mirror may lack hundreds of files for good.
+                continue
+            times = {key: self._attempts.get(key, _Attempts()).next_at for key in missing}
+            due, next_at = [key for key, at in times.items() if at <= now], min(times.values(), default=math.inf)
+            problem = self._gate.problem(for_others=False) if due else None
+            self.problem = problem if any(missing[key].demand is Demand.OWN for key in due) else None
+            if due and problem is None:
+                fetch = partial(self._fetch_in_turn, missing, self._wishes())
+                await self._prefetcher.fetch_all(due, fetch, max_in_flight=self._limits.max_own_in_flight)
+                if self._is_limited():
+                    state = None
+
+    def _wishes(self) -> object:
+        return self._projects.version, self._extras.used_files.version
+
+    def _is_limited(self) -> bool:
+        return any(size <= 0 for size in self._allowance.values())
+
+    def _state(self) -> object:
+        review = self._is_limited() and time.time() // _REVIEW_INTERVAL
+        return self._wishes(), self._inventory.version, self._privacy.state, review
+
+    def _find_missing(self) -> dict[FileKey, _Missing]:
+        """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
+
+        Zips that go.sum lists only for the tests of dependencies come last, because no build waits for them.
+        """
+        missing: dict[Need, bool] = {}  # whether each can wait
+        required = set[Need]()
+        kept: dict[Need, KeptFile] = {}
+        for project in self._projects.all():
+            needs = [*project.needs(self._projects.platforms), *_infos(project.listed), *_infos(project.fetched)]
+            found = self._inventory.find(needs)
+            kept |= found
+            new = set(needs).difference(found, missing)
+            unused = _unused_paths(project) if new else set()
+            for need in sorted(new, key=lambda need: (need.is_zip, need)):
+                is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
+                is_allowed = not is_hidden(need.path, project.settings.private, self._privacy)
+                if is_wanted and is_allowed and not self._inventory.is_refused(need.name):
+                    missing[need] = need.is_zip and need.path in unused
+            required |= missing.keys() & project.build
+            required |= (missing.keys() & project.fetched).difference(project.listed)
+        own = {need.key: _Missing(need.h1, need in required) for need in sorted(missing, key=missing.__getitem__)}
+        return own | {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
+
+    def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[FileKey, _Missing]:
+        """Return the extra files to fetch, and set the allowances. `kept` has the projects' files. Blocks."""
+        missing: dict[FileKey, _Missing] = {}
+        allowance: dict[Demand, float] = {}
+        kinds = {Demand.USED: self._extras.used(), Demand.REPOSITORY: self._extras.of_repositories(with_local=True)}
+        for demand, needs in kinds.items():
+            extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
+            kept = kept | extra
+            new = [need for need in needs if need not in kept and not self._inventory.is_refused(need.name)]
+            if not new:
+                continue
+            allowance[demand] = self._budget(demand) - sum(file.size for file in kept.values())
+            if demand is Demand.REPOSITORY:
+                today = self._inventory.downloaded_since(extra, time.time() - _DAY)
+                allowance[demand] = min(allowance[demand], self._limits.max_daily_repository_bytes - today)
+            for need in new if allowance[demand] > 0 else ():
+                missing.setdefault(need.key, _Missing(need.h1, False, demand))
+        self._allowance = allowance
+        return missing
+
+    async def _fetch_in_turn(self, missing: dict[FileKey, _Missing], wishes: object, key: FileKey) -> None:
+        """Fetch one file, unless `wishes` is out of date, in which case others may be more urgent."""
+        demand = missing[key].demand
+
+        def is_wanted() -> bool:
+            return self.problem is None and self._wishes() == wishes and self._allowance.get(demand, math.inf) > 0
+
+        if not is_wanted():
+            return
+        problem = await self._gate.wait_turn(for_others=False)
+        if demand is Demand.OWN:
+            self.problem = problem
+        if problem is not None or not is_wanted():
+            return
+        is_temporary, count = True, self._attempts.get(key, _Attempts()).count + 1
+        try:
+            with unattended():
+                size = await self._fetch(key, missing[key].h1)
+            if demand in self._allowance:
+                self._allowance[demand] -= size
+            is_temporary = key.kind is not FileKind.INFO  # If no source has one, it is synthesized and not stored.
+        except FetchFailed as failure:
+            is_temporary = failure.verdict is FailureVerdict.UNAVAILABLE or not self._privacy.may_ask_proxy(
+                key.module.path
+            )
+        finally:  # A success counts too, because the file may not reach the store.
+            is_soon = is_temporary and (demand is Demand.OWN or self._privacy.may_ask_proxy(key.module.path))
+            longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
+            is_urgent = is_temporary or missing[key].is_required  # A mirror often has only what builds have read.
+            delay = Backoff(4 * self._limits.poll_interval, longest).delay(count) if is_urgent else longest
+            self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary)
+
+    async def _fetch(self, key: FileKey, h1: str) -> int:
+        """Fetch a file, and return its size."""
+        private = self._private_modules
+        if h1 and private is not None and not self._fetcher.local_files.is_held(key):
+            # An ordinary fetch would make the teammate's manifest the first one that this node has accepted.
+            mesh = private.mesh_for(key.module.path)
+            if mesh is not None and await private.copy(mesh, key, h1):
+                return self._inventory.pinned_size(key, h1) or 0
+        return (await self._fetcher.get(key, h1=h1 or None)).size
+
+
+def _unused_paths(project: KnownProject) -> set[str]:
+    """Return the paths that have a zip in the project's go.sum, but that its builds do not read."""
+    return {need.path for need in project.listed if need.is_zip} - {need.path for need in project.build}
+
+
+def _infos(needs: Iterable[Need]) -> Iterator[Need]:
+    """Yield the `.info` files that `go mod download` requests: those of zips and of the newest versions."""
+    versions: dict[str, list[str]] = {}
+    for need in needs:
+        if need.h1:
+            module, _, kind = need.name.rpartition(".")
+            path, _, version = module.rpartition("@")
+            versions.setdefault(path, []).append(version)
+            if kind == "zip":
+                yield Need(f"{module}.info")
+    for path, listed in versions.items():
+        yield Need(f"{path}@{listed[0] if len(set(listed)) == 1 else max(listed, key=sort_key)}.info")

@@ -1,0 +1,330 @@
+"""Works out what this node announces to its teams, and which of their files it keeps. Everything here blocks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import cache, cached_property, partial
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from p2pmods.builds.replication.extras import is_hidden
+from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
+from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED
+from p2pmods.protocol.replication.needs import MAX_LINE, MAX_NEEDS, Need
+from p2pmods.protocol.replication.placement import Candidate, choose, split
+from p2pmods.store.eviction_and_withdrawal import Demand
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Mapping, Sequence
+
+    from p2pmods.base.reports.projects import CopiesReport
+    from p2pmods.builds.projects.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.replication.extras import Extras
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.protocol.replication.messages import Catalog
+    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.store.store import Store
+
+# How much a teammate's set matters, by its ID. Any other set is a project.
+_DEMANDS: Final = {PUBLISHED: Demand.USED, USED: Demand.USED, REPOSITORIES: Demand.REPOSITORY}
+
+
+class Role(NamedTuple):
+    """What the user has agreed to in one team. A seed that predates the question `keeps` only public files."""
+
+    announces: bool
+    keeps: bool
+
+
+@dataclass(frozen=True)
+class TeamView:
+    """A snapshot of one team. `node` is this node's ID, and `tag` the discovery tag of the team's secret."""
+
+    name: str
+    node: str
+    tag: str
+    role: Role
+    members: Mapping[str, Catalog]
+    sets: Mapping[bytes, ProjectSet]
+    online: frozenset[str]
+    is_team_module: Callable[[str], bool]
+
+    @cached_property
+    def holders(self) -> dict[bytes, set[str]]:
+        """The members that claim to have each set completely, by the set's prefix."""
+        return keepers(self.members, self.tag)
+
+
+class Job(NamedTuple):
+    """The files of one set that are still to be copied, and the online teammates that claim to have the set."""
+
+    team: str
+    digest: bytes
+    missing: frozenset[Need]
+    holders: frozenset[str]
+    demand: Demand
+
+
+class _Offer(NamedTuple):
+    """A teammate's set, and how much it matters."""
+
+    team: TeamView
+    item: ProjectSet
+    demand: Demand
+
+
+class TeamCopies(NamedTuple):
+    """The teammates that have all files in `build`, which a project needed when the plan was made."""
+
+    build: tuple[Need, ...]
+    online: int
+    total: int
+    is_partial: bool
+    single: int
+
+
+@dataclass(slots=True)
+class Plan:
+    """What the node should do now.
+
+    `announced` has its sets by ID, and `complete` the sets that it has completely, each by team. `copies` is keyed by
+    directory. `kept` and `skipped` count the teammates' projects.
+
+    `demand` has the zips that the team needs, by name. `for_others` has the bytes that this node keeps only for
+    teammates, and `room` is what is left of its budget. `private` has the private files among them, the most
+    important first, each with a member that needs it. `partners` are the members that still take part in replication
+    with this node.
+    """
+
+    announced: dict[str, dict[bytes, ProjectSet]] = field(default_factory=dict)
+    complete: dict[str, list[ProjectSet]] = field(default_factory=dict)
+    jobs: list[Job] = field(default_factory=list)
+    demand: dict[str, Demand] = field(default_factory=dict)
+    for_others: Counter[Demand] = field(default_factory=Counter)
+    room: float = 0
+    private: dict[Need, str] = field(default_factory=dict)
+    partners: set[str] = field(default_factory=set)
+    copies: dict[str, TeamCopies] = field(default_factory=dict)
+    kept: int = 0
+    skipped: int = 0
+
+    def copies_of(self, project: KnownProject, is_ready: bool) -> CopiesReport | None:
+        """Count the machines of which any one is enough to build the project. This one counts if it `is_ready`."""
+        if (copies := self.copies.get(project.directory)) is None:
+            return None
+        is_enough = not copies.is_partial and not project.problem and copies.build == project.build
+        return {
+            "online": is_ready + (copies.online if is_enough else 0),
+            "total": is_ready + (copies.total if is_enough else 0),
+            "partial": copies.is_partial,
+            "single": copies.single,
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class Planner:
+    """Makes plans. `budget` returns the bytes that this machine's and its teammates' files may take."""
+
+    projects: Projects
+    extras: Extras
+    inventory: Inventory
+    store: Store
+    sumdb: SumdbClient
+    privacy: Privacy
+    budget: Callable[[], float]
+    is_seed: bool
+
+    def plan(self, teams: Sequence[TeamView]) -> Plan:
+        """Return the plan for these teams. Raises StoreError."""
+        plan = Plan()
+        projects = [(project, project.needs(self.projects.platforms)) for project in self.projects.all()]
+        wanted = {
+            Demand.OWN: list({need for _, needs in projects for need in needs}),
+            Demand.USED: self.extras.used(),
+            Demand.REPOSITORY: self.extras.of_repositories(with_local=True),
+        }
+        announced = sum(len(item.needs) for team in teams for item in team.sets.values())
+        self.inventory.trim(sum(map(len, wanted.values())) + announced)
+        own = {demand: self.inventory.find(needs) for demand, needs in wanted.items()}
+        files = {need: file for found in own.values() for need, file in found.items()}
+        extras = {USED: wanted[Demand.USED], REPOSITORIES: self.extras.of_repositories(with_local=False)}
+        for team in teams:
+            sets = self._announce(plan, team, projects, extras, files) if team.role.announces else {}
+            plan.announced[team.name] = sets
+            plan.complete[team.name] = list(sets.values())
+        self._place(plan, teams, own)
+        return plan
+
+    # This machine's sets
+
+    def _announce(
+        self,
+        plan: Plan,
+        team: TeamView,
+        projects: Sequence[tuple[KnownProject, Sequence[Need]]],
+        extras: Mapping[bytes, Sequence[Need]],
+        own: Mapping[Need, KeptFile],
+    ) -> dict[bytes, ProjectSet]:
+        entry_for = cache(partial(self._entry, team, own))
+        shared = [(project, needs) for project, needs in projects if not project.is_local]
+        sets = {PUBLISHED: self._published(team)}
+        partial_ids = set()
+        for project, needs in shared:
+            hides = cache(partial(is_hidden, private=project.settings.private, privacy=self.privacy))
+            entries = {need: entry for need in needs if (entry := entry_for(need)) and not hides(need.path)}
+            sets[project.id] = ProjectSet.of(entries.values())
+            if not all(need in entries and entries[need].size for need in project.build):
+                partial_ids.add(project.id)
+        # Even in a large team, these sets must leave the team's quota to the projects.
+        max_files = min(MAX_NEEDS, TEAM_QUOTA[1] // (2 * len({*team.members, team.node})))
+        for name, needs in extras.items():
+            named = frozenset[Need]().union(*(item.needs for item in sets.values()))
+            new = (entry for entry in map(entry_for, needs) if entry and entry.size and entry not in named)
+            sets[name] = ProjectSet.of(islice(new, max_files))
+        sets = within_quota(sets)
+        self._count_copies(plan, team, [project for project, _ in shared], sets, partial_ids)
+        return sets
+
+    def _count_copies(
+        self,
+        plan: Plan,
+        team: TeamView,
+        projects: Sequence[KnownProject],
+        sets: Mapping[bytes, ProjectSet],
+        partial_ids: set[bytes],
+    ) -> None:
+        others = {prefix: rest for prefix, nodes in team.holders.items() if (rest := nodes - {team.node})}
+        elsewhere = {need.name for item in team.sets.values() if item.prefix in others for need in item.needs}
+        for project in projects:
+            if project.build:
+                found = sets.get(project.id)
+                nodes = others.get(found.prefix, set()) if found else set()
+                copies = TeamCopies(
+                    project.build,
+                    online=len(nodes & team.online),
+                    total=len(nodes),
+                    is_partial=found is None or project.id in partial_ids,
+                    single=sum(need.size > 0 and need.name not in elsewhere for need in found.needs) if found else 0,
+                )
+                best = plan.copies.get(project.directory, copies)
+                plan.copies[project.directory] = max(best, copies, key=lambda item: (not item.is_partial, item.total))
+
+    def _entry(self, team: TeamView, own: Mapping[Need, KeptFile], need: Need) -> Need | None:
+        """Return the form in which the team may learn of a file, or None if it must stay unnamed.
+
+        A refused file is announced without a size, so that `why` can tell who still uses it.
+        """
+        file, is_shared = own.get(need), bool(need.h1) and team.is_team_module(need.path)
+        if not is_shared and not self.privacy.may_tell_peers(need.path):
+            return None
+        if file is not None and (is_shared or file.is_verified):
+            return Need(need.name, need.h1 if is_shared else "", max(file.size, 1))
+        if self.inventory.is_refused(need.name) and (is_shared or self.sumdb.cached_proof(need.key.module)):
+            return Need(need.name, need.h1 if is_shared else "")
+        return None
+
+    def _published(self, team: TeamView) -> ProjectSet:
+        """Return the private files that were published on this node, which may exist nowhere else."""
+        files = map(Need._make, self.store.file_rows.published_files())
+        return ProjectSet.of(
+            need
+            for need in files
+            if team.is_team_module(need.path)
+            and len(need.line) < MAX_LINE
+            and not self.inventory.is_refused(need.name)
+        )
+
+    # Teammates' sets
+
+    def _place(self, plan: Plan, teams: Sequence[TeamView], own: Mapping[Demand, Mapping[Need, KeptFile]]) -> None:
+        """Spend the budget in order of demand. At each level, this machine's own files come first."""
+        offers, here = self._find_offers(plan, [team for team in teams if team.role.keeps])
+        plan.room = self.budget()
+        counted: dict[str, Need] = {}
+        for demand in (Demand.KEPT_FOR_TEAM, Demand.USED, Demand.REPOSITORY):
+            files = own[Demand.OWN if demand is Demand.KEPT_FOR_TEAM else demand]
+            mine = {need.name: Need(need.name, size=file.size) for need, file in files.items()}
+            plan.room -= disk_space([need for name, need in mine.items() if name not in counted])
+            counted |= mine
+            level = {item: offer for item, offer in offers.items() if offer.demand is demand}
+            chosen = _choose(teams[0].node, level, counted, plan.room)
+            added = {need.name: need for item in chosen for need in item.needs if need.name not in counted}
+            plan.for_others[demand] = disk_space(added.values())
+            plan.room -= plan.for_others[demand]
+            counted |= added
+            kept = {need.name for item in chosen for need in item.needs}.union(mine)
+            plan.demand = {name: demand for name in kept if name.endswith(".zip")} | plan.demand
+            _add_jobs(plan, chosen, here)
+            if demand is Demand.KEPT_FOR_TEAM:
+                _count_projects(plan, level, chosen, here)
+
+    def _find_offers(self, plan: Plan, teams: Sequence[TeamView]) -> tuple[dict[Candidate, _Offer], set[Need]]:
+        """Return the teammates' sets that this node may keep, and the announced files that it has."""
+        offers: dict[Candidate, _Offer] = {}
+        here = set[Need]()
+        for team in teams:
+            announced = frozenset[Need]().union(*(item.needs for item in team.sets.values()))
+            wanted = frozenset(filter(partial(self._may_keep, team), announced))
+            found = {need for need, file in self.inventory.find(wanted).items() if file.is_verified or need.h1}
+            here |= found
+            # A size of 0 means that the announcer refuses the file, so a set is complete without it.
+            missing = {need for need in announced - found if need.size}
+            plan.complete[team.name] += [item for item in team.sets.values() if missing.isdisjoint(item.needs)]
+            wanted_in = {digest: wanted.intersection(item.needs) for digest, item in team.sets.items()}
+            for node, catalog in team.members.items():
+                if team.role.announces and (catalog.announcement.platform or catalog.announcement.sets):
+                    plan.partners.add(node)
+                for summary in catalog.announcement.sets if node != team.node else ():
+                    if needs := wanted_in[summary.digest]:
+                        demand = _DEMANDS.get(summary.id, Demand.KEPT_FOR_TEAM)
+                        if summary.id == PUBLISHED and self.is_seed:  # They may exist nowhere else.
+                            demand = Demand.KEPT_FOR_TEAM
+                        offers[Candidate(node, summary.id, needs)] = _Offer(team, team.sets[summary.digest], demand)
+        return offers, here
+
+    def _may_keep(self, team: TeamView, need: Need) -> bool:
+        """Return whether this machine's settings allow a copy of an announced file, whatever its announcer claims."""
+        path = need.path
+        is_allowed = (
+            team.role.announces and team.is_team_module(path) if need.h1 else self.privacy.may_tell_peers(path)
+        )
+        return need.size > 0 and is_allowed and not self.inventory.is_refused(need.name)
+
+
+def _choose(
+    node: str, offers: Mapping[Candidate, _Offer], counted: Container[str], room: float
+) -> dict[Candidate, _Offer]:
+    """Return the offers that fit in `room`, in the order in which to copy them. The `counted` files cost nothing."""
+    needs = frozenset[Need]().union(*(candidate.needs for candidate in offers))
+    free = [need for need in needs if need.name in counted]
+    chosen = choose(node, offers, free, room)
+    if len(chosen) < len(offers) and all(offer.demand is not Demand.KEPT_FOR_TEAM for offer in offers.values()):
+        offers = {part: offer for candidate, offer in offers.items() for part in split(candidate)}
+        chosen = choose(node, offers, free, room)
+    return {candidate: offers[candidate] for candidate in chosen}
+
+
+def _add_jobs(plan: Plan, chosen: Mapping[Candidate, _Offer], here: set[Need]) -> None:
+    jobs = {job.digest: job for job in plan.jobs}
+    for candidate, (team, item, demand) in chosen.items():
+        for need in candidate.needs:
+            if need.h1:
+                plan.private.setdefault(need, candidate.node)
+        if missing := candidate.needs - here:
+            online = team.online.intersection(team.holders.get(item.prefix, ()))
+            job = jobs.get(item.digest) or Job(team.name, item.digest, frozenset(), online, demand)
+            jobs[item.digest] = job._replace(missing=job.missing | missing)
+    plan.jobs = list(jobs.values())
+
+
+def _count_projects(
+    plan: Plan, offers: Mapping[Candidate, _Offer], chosen: Mapping[Candidate, _Offer], here: set[Need]
+) -> None:
+    """Count the teammates' projects. The zips of the skipped ones are still more useful than other files."""
+    digests = {offer.item.digest for offer in chosen.values()}
+    plan.kept = len(digests) - len(plan.jobs)
+    plan.skipped = len({offer.item.digest for offer in offers.values()} - digests)
+    skipped = frozenset[Need]().union(*(candidate.needs for candidate in offers if candidate not in chosen))
+    plan.demand = {need.name: Demand.ANNOUNCED for need in skipped & here if need.is_zip} | plan.demand

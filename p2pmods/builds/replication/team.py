@@ -1,0 +1,98 @@
+"""A team's catalogs as a running node holds them, and their file in DATA/rosters."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+import structlog
+
+from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.mesh.team.roster import catalogs_path, read_roster
+from p2pmods.protocol.replication.catalogs import Catalogs, ProjectSet
+from p2pmods.protocol.replication.messages import ID_SIZE, Catalog, Cursor
+from p2pmods.protocol.replication.needs import Need, decode_numbers, encode_needs, encode_numbers, parse_need
+from p2pmods.protocol.wire.codec import decode_as, encode
+from p2pmods.store.datadir.fs import make_directories
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.protocol.identity.swarm import Swarm
+
+MAX_FILE_SIZE: Final = 512 << 20  # bytes; room for a team that has used up its quota
+
+log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class Neighbor:
+    """The state of the exchange with one teammate.
+
+    `epoch` is the one in its last notice, and `cursor` is how far its log has been read. `attempts` are left for
+    reading the rest. `told` is the position of this node's log in the last notice to it, which was sent at `told_at`.
+    """
+
+    epoch: bytes = b""
+    cursor: Cursor = field(default_factory=lambda: Cursor(bytes(ID_SIZE), 0))
+    attempts: int = 0
+    told: int | None = None
+    told_at: float = 0.0
+
+
+@dataclass(eq=False, slots=True)
+class Team:
+    """A team's catalogs, and the mesh of its current secret. `saved` is the log position that is on disk."""
+
+    mesh: Mesh
+    catalogs: Catalogs
+    saved: int = 0
+    neighbors: dict[str, Neighbor] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        return self.mesh.swarm.name
+
+
+def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
+    """Return the saved catalogs of a team, or none if the file is missing, damaged or another team's. Blocks."""
+
+    def parse(saved: Any) -> Catalogs | None:
+        secrets_so_far = (swarm, *(former.swarm for former in read_roster(data, swarm).former))
+        if saved["tag"] not in (known.discovery_tag for known in secrets_so_far):
+            return None
+        needs, catalogs = list(map(parse_need, saved["needs"])), _empty(swarm)
+        sets = [ProjectSet.of(decode_numbers(numbers, needs)) for numbers in saved["sets"]]
+        catalogs.restore([decode_as(Catalog, bytes.fromhex(text)) for text in saved["catalogs"]], sets)
+        catalogs.expire(now=time.time())
+        return catalogs
+
+    try:
+        return read_json(catalogs_path(data, swarm.name), MAX_FILE_SIZE, parse) or _empty(swarm)
+    except BrokenFile as error:
+        log.warning("failed to read the team's projects; teammates will send them again", reason=str(error))
+        return _empty(swarm)
+
+
+def write_catalogs(
+    data: Path, swarm: Swarm, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]
+) -> None:
+    """Save a team's catalogs. Blocks. Raises OSError."""
+    numbers: dict[Need, int] = {}
+    table = {
+        "tag": swarm.discovery_tag,
+        "catalogs": [encode(catalog).hex() for catalog in members.values()],
+        "sets": [encode_numbers(item.needs, numbers) for item in sets.values()],
+    }
+    path = catalogs_path(data, swarm.name)
+    make_directories(data, path.parent)
+    write_private_json(path, {**table, "needs": encode_needs(numbers)})
+
+
+def _empty(swarm: Swarm) -> Catalogs:
+    return Catalogs(swarm.name, secrets.token_bytes(ID_SIZE))

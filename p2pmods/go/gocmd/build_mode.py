@@ -1,0 +1,190 @@
+"""Records how a project was built, so that the same files can be found again after the command has exited.
+
+A directory does not say what a build reads. Flags and settings choose the go.mod, the go.work and the use of
+`vendor/`, a version manager chooses the Go release, and GONOPROXY decides which files `go` requests from a proxy.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, fields, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.base.errors import UserError
+from p2pmods.go.gocmd.project import find_go_files, read_bounded
+from p2pmods.go.gocmd.run_go import find_go, guess_goroot
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, local_go, newest
+from p2pmods.go.gomod.module import escape_path, escape_version
+from p2pmods.go.gomod.patterns import Patterns
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from p2pmods.go.gocmd.arguments import GoCommand
+    from p2pmods.go.gocmd.project import GoFiles
+
+MAX_VALUE_LENGTH: Final = 64 << 10  # characters
+_MAX_VERSION_FILE_SIZE: Final = 4096  # bytes
+_LOCAL_PROXY: Final = re.compile(r"[/@](127\.0\.0\.1|localhost|\[::1\]):\d+")
+_FIRST_SWITCHING_GO: Final = "1.21.0"  # the first release that can run another toolchain
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class BuildMode:
+    """One way in which a project was built, last at the Unix time `at`. The default is a plain `go build`."""
+
+    work: str = ""  # "off", the name of the workspace file, or empty for the project's go.work if it has one
+    modfile: str = ""  # relative to the project's directory, unless it is outside
+    mod: str = ""  # the value of `-mod`
+    toolchain: str = ""  # GOTOOLCHAIN
+    go: str = ""  # the version of the `go` command, or empty if it is unknown
+    platform: str = ""  # its GOHOSTOS_GOHOSTARCH
+    goroot: str = ""  # where it is installed, or empty if that is unknown
+    # These three come from the command's environment alone, because a later `go env -w` applies to the next build.
+    goprivate: str = ""
+    gonoproxy: str = ""
+    goenv: str = ""
+    saved_proxy: str = ""  # the local proxy that it used because of `go env -w`, which `p2pmods off` undoes
+    module_cache: str = field(default="", compare=False)
+    at: float = field(default=0.0, compare=False)
+
+    @classmethod
+    def of(cls, command: GoCommand, files: GoFiles, program: Path | None = None) -> BuildMode:
+        """Describe a command that uses `files`. `program` is the executable of a running command. Blocks."""
+        environ = command.environment
+        go, goroot = _started_go(program, environ)
+        work = "off" if command.gowork == "off" else ""
+        if files.work is not None and files.work.name != "go.work":
+            work = files.work.name
+        modfile = ""
+        if files.module_root is not None:
+            modfile = os.path.normpath(files.root.absolute()).removeprefix(f"{files.directory}{os.sep}")
+        return cls(
+            work=work,
+            modfile=modfile,
+            mod=files.mod_flag,
+            toolchain=command.settings.get("GOTOOLCHAIN", ""),
+            go="" if go is None else go.version,
+            platform="" if go is None else f"{go.system}_{go.machine}",
+            goroot=goroot,
+            goprivate=environ.get("GOPRIVATE", ""),
+            gonoproxy=environ.get("GONOPROXY", ""),
+            goenv=environ.get("GOENV", ""),
+            module_cache=GoSettings(environ).emulate_go_env()["GOMODCACHE"],
+            saved_proxy="" if environ.get("GOPROXY") else _local_proxy(command.settings),
+        )
+
+    def to_json(self) -> dict[str, Any]:
+        return {name: value for name, value in asdict(self).items() if value}
+
+    @classmethod
+    def from_json(cls, table: Any) -> BuildMode:
+        """Decode the output of `to_json`, ignoring unknown keys. Raises ValueError."""
+        if not isinstance(table, dict) or not isinstance(at := table.get("at", 0.0), float):
+            raise ValueError("a build mode must be an object")  # noqa: TRY004  # It is malformed input.
+        texts = {item.name: table.get(item.name, "") for item in fields(cls) if item.name != "at"}
+        if not all(
+            isinstance(text, str) and len(text) <= MAX_VALUE_LENGTH and "\0" not in text for text in texts.values()
+        ):
+            raise ValueError(f"each value of a build mode must be text of at most {MAX_VALUE_LENGTH} characters")
+        return cls(**texts, at=at)
+
+    def __str__(self) -> str:
+        """Return what a user would type to choose the same files, such as `GOWORK=off -mod=mod`."""
+        values = {"GOWORK": self.work, "-modfile": self.modfile, "-mod": self.mod}
+        return " ".join(f"{name}={value}" for name, value in values.items() if value)
+
+    def local_go(self) -> LocalGo | None:
+        """Return the `go` command of such a build, which may have been upgraded or removed since. Blocks."""
+        if self.goroot:
+            return _go_in(Path(self.goroot))
+        system, _, machine = self.platform.partition("_")
+        return LocalGo(self.go, system, machine) if self.go else None
+
+    def environ(self, base: Mapping[str, str]) -> Mapping[str, str]:
+        """Return `base` with this mode's GOTOOLCHAIN."""
+        return {**base, "GOTOOLCHAIN": self.toolchain} if self.toolchain else base
+
+    def find_files(self, directory: Path) -> GoFiles | None:
+        """Return the files that such a build of the project in `directory` uses now. Raises UserError or OSError.
+
+        Return None if the project can no longer be built in this way, because a file that the command named is gone.
+        """
+        work = directory / (self.work or "go.work")
+        if self.work != "off" and work.is_file():
+            files = find_go_files(directory, {"GOWORK": str(work)})
+        elif self.work in ("", "off") and (directory / "go.mod").is_file():
+            files = find_go_files(directory, {"GOWORK": "off"})
+        else:
+            return None
+        if self.modfile and not (directory / self.modfile).is_file():
+            return None
+        if files is None or (self.mod == "vendor" and not (directory / "vendor").is_dir()):
+            return None
+        return files.with_flags(directory / self.modfile if self.modfile else None, self.mod)
+
+
+def missing_direct_files(modes: Iterable[BuildMode], names: Sequence[str], environ: Mapping[str, str]) -> list[str]:
+    """Return the files that `go` does not request from the node in one of the `modes`, and that its cache lacks.
+
+    No copy in a node helps with these. `names` have the form `PATH@VERSION.KIND`, and `environ` locates the user's
+    Go settings. Blocks.
+    """
+    missing = set[str]()
+    for goprivate, gonoproxy, goenv, cache, saved_proxy in {
+        (mode.goprivate, mode.gonoproxy, mode.goenv, mode.module_cache, mode.saved_proxy) for mode in modes
+    }:
+        variables = {"GOPRIVATE": goprivate, "GONOPROXY": gonoproxy, "GOENV": goenv, "GOMODCACHE": cache}
+        variables["GOPROXY"] = ""
+        # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
+        values = GoSettings({**environ, **variables} if cache else environ).emulate_go_env()
+        is_bypassed = bool(saved_proxy) and not _local_proxy(values)
+        direct = Patterns("*" if is_bypassed else values.get("GONOPROXY") or values.get("GOPRIVATE", ""))
+        for name in names if direct else ():
+            path, _, file = name.rpartition("@")
+            if direct.matches(path):
+                download = Path(values["GOMODCACHE"], "cache", "download", escape_path(path), "@v", _escape(file))
+                if not os.path.isfile(download):  # noqa: PTH113  # Path.is_file raises some errors.
+                    missing.add(name)
+    return [name for name in names if name in missing]
+
+
+def _local_proxy(settings: Mapping[str, str]) -> str:
+    """Return the host of the first proxy on this machine in GOPROXY, or "" if there is none."""
+    found = _LOCAL_PROXY.search(settings.get("GOPROXY", ""))
+    return "" if found is None else found[1]
+
+
+def _escape(file: str) -> str:
+    version, _, kind = file.rpartition(".")
+    return f"{escape_version(version)}.{kind}"
+
+
+def _started_go(program: Path | None, environ: Mapping[str, str]) -> tuple[LocalGo | None, str]:
+    """Return the `go` command that the user started and its GOROOT, each as far as it is known."""
+    running = None
+    if program is not None:
+        running = _go_in(program.parent.parent)
+        if running is not None and f"/{TOOLCHAIN_PATH}@" not in program.as_posix():
+            return running, str(program.parent.parent)
+    go = find_go(environ)
+    on_path = go and _go_in(guess_goroot(go))
+    if go and on_path and (running is None or newest([on_path.version, running.version]) != on_path.version):
+        return on_path, str(guess_goroot(go))
+    # If it is running, it has switched to a downloaded toolchain, from a release that left no trace.
+    return running and replace(running, version=_FIRST_SWITCHING_GO), ""
+
+
+def _go_in(goroot: Path) -> LocalGo | None:
+    """Return the release in `goroot`, or None if it has none, as for a version manager's script."""
+    with suppress(UserError, OSError):
+        version = read_bounded(goroot / "VERSION", _MAX_VERSION_FILE_SIZE).decode(errors="replace").partition("\n")[0]
+        tools = list(goroot.glob("pkg/tool/*_*"))
+        if version.startswith("go1") and len(tools) == 1:
+            system, _, machine = tools[0].name.partition("_")
+            return local_go({"GOVERSION": version.strip(), "GOHOSTOS": system, "GOHOSTARCH": machine})
+    return None

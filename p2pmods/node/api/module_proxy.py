@@ -1,0 +1,361 @@
+"""Serves the Go module proxy protocol: module files, version lists and version queries."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
+from p2pmods.base.httpd.message import prerender
+from p2pmods.builds.projects.go_sessions import obstacle_advice
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.node.api.module_proxy_responses import (
+    failure_response,
+    file_response,
+    listing_response,
+    refusal_zip,
+    unshared_bytes,
+)
+from p2pmods.node.api.response_cache import CachedResponse, ResponseCache
+from p2pmods.node.api.routes import FileRoute, ListRoute, QueryRoute, module_path
+from p2pmods.proxy.fetch.cache_contents import final_file_nowait
+from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
+from p2pmods.proxy.fetch.version_lists import list_name, query_name
+from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.sources.upstream.prefix_search import is_redundant_probe
+from p2pmods.store.trust.evidence import Pin, SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
+    from p2pmods.base.httpd.message import Response
+    from p2pmods.builds.projects.client_process import Obstacle
+    from p2pmods.builds.projects.sessions import Access, Session
+    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.proxy.alarms.raising import UnprovenDeliveries
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.fetch.prefetch import Prefetcher, PrefetchPlan
+    from p2pmods.proxy.fetch.recent_failures import RecentFailures
+    from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
+    from p2pmods.proxy.ingest.write_behind import WriteBehind
+    from p2pmods.store.store import Store
+
+GO_MOD_TIMEOUT: Final = 1.0  # seconds for which a response waits for a go.mod that was not requested
+
+
+class ModuleProxyApi:
+    """The handler for module proxy requests.
+
+    It gets each file from the `Fetcher`, checks it against the session's go.sum, and records it in the statistics.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        fetcher: Fetcher,
+        version_lists: VersionLists,
+        unproven_deliveries: UnprovenDeliveries,
+        write_behind: WriteBehind,
+        failures: RecentFailures,
+        prefetcher: Prefetcher,
+        *,
+        needs_proof: Callable[[FileKey], bool],
+        privacy: Privacy,
+        used_files: UsedFiles,
+    ) -> None:
+        self._store = store
+        self._fetcher = fetcher
+        self._version_lists = version_lists
+        self.find_copy = version_lists.find_copy
+        self._unproven_deliveries = unproven_deliveries
+        self._write_behind = write_behind
+        self._failures = failures
+        self._prefetcher = prefetcher
+        self._needs_proof = needs_proof
+        self._privacy = privacy
+        self._used_files = used_files
+        self._pin_log = FailureLog("failed to record go.sum pin")
+        self._response_cache = ResponseCache(lambda: store.generation)
+
+    def cached_response(
+        self, target: str, access: Access, is_public_file: Callable[[FetchResult], bool]
+    ) -> bytes | None:
+        """Return the cached response for a metadata file, or None if the request has to be handled in full.
+
+        A public-only client gets the file only if `is_public_file` accepts it.
+        """
+        cached, session = self._response_cache.get(target), access.session
+        if cached is None or (access.is_public_only and not is_public_file(cached.result)):
+            return None
+        if session is not None and not session.accept(cached.result):
+            return None
+        self._store.count_served(SourceKind.STORE, cached.result.size)
+        self._record_use(cached.result, access)
+        self._audit(cached.result, access)
+        return unshared_bytes(cached.data) if access.is_remote and access.token_name else cached.data
+
+    def is_final(self, route: object) -> bool:
+        """Report whether the route names a cached file that needs no verification, and so is the same for all
+        clients.
+        """
+        return isinstance(route, FileRoute) and final_file_nowait(self._store, route.key) is not None
+
+    async def respond(
+        self,
+        route: FileRoute | ListRoute | QueryRoute,
+        access: Access,
+        *,
+        cached_only: bool,
+        client: str,
+        target: str,
+        import_paths: Collection[str] = (),
+        plan: PrefetchPlan | None = None,
+        recorded_h1: str | None = None,
+        falls_back: Callable[[], Awaitable[bool]] | None = None,
+    ) -> Response:
+        """Respond to a module proxy request. Errors from sources and from the store become error responses.
+
+        `target` is the request path without its token. `import_paths` are the packages on the client's command line,
+        if they are known. `plan` replaces the prefetch plan of a client without a session. If `recorded_h1` is given,
+        a file with any other hash is refused. `falls_back` reports whether the client is a `go` command that would
+        try its next proxy after a 403, and so needs a `refusal_zip`.
+        """
+        try:
+            return await self._respond(route, access, cached_only, client, target, plan, recorded_h1)
+        except FetchFailed as failure:
+            may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
+                access.strict or may_be_probe(failure.name)
+            )
+            asks_peers = may_be_probe(failure.name) and not (cached_only or access.is_public_only)
+            is_package = may_be_package and await self.is_package_path(route, cached_only=not asks_peers)
+            self._failures.annotate(failure.name, import_paths, is_package=is_package and may_be_probe(failure.name))
+            if access.strict and is_package:
+                return failure_response(failure, strict=False)
+            is_probe = bool(import_paths) and failure.name.endswith(".info")
+            if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_package_path(route):
+                return failure_response(failure, strict=access.strict)  # `go` may have the module in its own cache.
+            failure = failure if access.is_public_only else self._with_ci_value_advice(route, failure)
+            failure = self._with_obstacle(route, access.obstacle, failure)
+            if not cached_only:
+                self._failures.count(failure)
+            is_reported = False
+            if access.session is not None:
+                is_reported = access.session.record_failure(failure)
+            elif access.is_remote:
+                failure = _with_remote_advice(failure)
+            elif isinstance(route, FileRoute) and not cached_only:
+                failure = self._fetcher.with_run_advice(route.key, failure)
+                # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
+                if failure.advice:
+                    self._failures.add(failure)
+            is_zip = isinstance(route, FileRoute) and route.key.kind is FileKind.ZIP
+            return (
+                refusal_zip(failure)
+                if is_zip and failure.mark is not None and falls_back is not None and await falls_back()
+                else failure_response(failure, strict=access.strict, is_reported=is_reported)
+            )
+        except StoreError as error:
+            store_failure = FetchFailed(
+                target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]
+            )
+            self._failures.count(store_failure)
+            return failure_response(store_failure, strict=access.strict)
+
+    def _with_ci_value_advice(self, route: FileRoute | ListRoute | QueryRoute, failure: FetchFailed) -> FetchFailed:
+        """Say so if teammates were not asked because the job's CI value lacks the path."""
+        path = module_path(route)
+        is_explained = failure.summary or failure.verdict is FailureVerdict.REFUSED
+        if is_explained or not self._privacy.shared.has_outdated_ci_value(path):
+            return failure
+        summary = "the team began to share this path after this job's CI value was created"
+        advice = "ask an administrator for a new CI value, which `p2pmods team invite --ci LABEL` prints"
+        return FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
+
+    def _with_obstacle(
+        self, route: FileRoute | ListRoute | QueryRoute, obstacle: Obstacle | None, failure: FetchFailed
+    ) -> FetchFailed:
+        """Say so if a private module was requested without the command's credentials and patterns."""
+        is_explained = failure.summary or failure.mark is not None
+        if obstacle is None or is_explained or self._privacy.counts_as_public(module_path(route)):
+            return failure
+        summary = f"the node could not use this command's credentials, because it {obstacle.value}"
+        return FetchFailed(failure.name, failure.verdict, failure.tried, summary, obstacle_advice(obstacle))
+
+    async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute, *, cached_only: bool = True) -> bool:
+        """Report whether the path is a directory inside an available module, and so probably not a module itself."""
+        query: str | None
+        match route:
+            case FileRoute(key):
+                path, query = key.module.path, key.module.version
+            case ListRoute(path):
+                query = None
+            case QueryRoute(path, query):
+                pass
+        cached_only = cached_only or await is_redundant_probe(path, only_if_nested=True)
+        try:
+            return await self._version_lists.is_package(path, query, cached_only=cached_only)
+        except (StoreError, ZipRefused, OSError):
+            return False
+
+    async def _respond(
+        self,
+        route: FileRoute | ListRoute | QueryRoute,
+        access: Access,
+        cached_only: bool,
+        client: str,
+        target: str,
+        plan: PrefetchPlan | None,
+        recorded_h1: str | None,
+    ) -> Response:
+        match route:
+            case FileRoute(key):
+                result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
+                await self._add_go_mod(result, access)
+                try:
+                    response = self._file_response(result, target)
+                except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
+                    result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
+                    response = self._file_response(result, target)
+                self._failures.record_success(str(key))
+                self._record_served(result, access.session, client, pinned=pinned)
+                self._audit(result, access)
+                if not cached_only:
+                    self._record_use(result, access)
+                return response
+            case ListRoute(path):
+                listing = await self._version_lists.versions(path, cached_only=cached_only)
+                self._record_listing(access.session, list_name(path), listing.withheld)
+                return listing_response(_for_command(listing, path, access), "text/plain; charset=utf-8")
+            case QueryRoute(path, query):
+                listing = await self._version_lists.query(path, query, cached_only=cached_only)
+                self._record_listing(access.session, query_name(path, query))
+                return listing_response(_for_command(listing, path, access), "application/json")
+
+    async def _get(
+        self,
+        key: FileKey,
+        session: Session | None,
+        plan: PrefetchPlan | None,
+        recorded_h1: str | None,
+        *,
+        cached_only: bool,
+    ) -> tuple[FetchResult, bool]:
+        """Fetch the file, and report whether the session's go.sum lists its hash.
+
+        Raises FetchFailed, also if go.sum lists a different hash.
+        """
+        plan = (plan or self._prefetcher.sessionless_plan()) if session is None else session.prefetch_plan
+        if plan is not None and plan.is_started and self._store.low_space_message() is not None:
+            plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
+        try:
+            if cached_only or plan is None:
+                h1 = session.request_h1(key) if session else None
+                result = await self._fetcher.get(key, cached_only=cached_only, h1=h1)
+            else:
+                result = await self._prefetcher.get(plan, key)
+        except FetchFailed as failure:
+            raise (failure if cached_only else await self._version_lists.explain_missing(key, failure)) from None
+        if recorded_h1 not in (None, result.h1):
+            mismatch = Refused("cache", "the file does not match the checksum database")
+            raise FetchFailed(str(key), FailureVerdict.REFUSED, [mismatch])
+        if session is None:
+            return result, False
+        try:
+            return result, session.check(result.key, result.h1)
+        except HashMismatch as error:
+            refusal = Refused("go.sum", str(error))
+            raise FetchFailed(str(result.key), FailureVerdict.REFUSED, [refusal], str(error)) from error
+
+    def _record_served(self, result: FetchResult, session: Session | None, client: str, *, pinned: bool) -> None:
+        if session is not None:
+            session.stats.record(result, pinned=pinned)
+            if pinned and not result.proven:
+                self._pin(result, Pin(session.origin))
+        has_checksum = result.key.kind is not FileKind.INFO
+        if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
+            self._unproven_deliveries.record(result.key, session.origin or client if session else client)
+        self._store.count_served(result.source, result.size)
+
+    def _may_be_verified(self, path: str) -> bool:
+        """Return false for a team's private module. Any other path may be private only while one command runs."""
+        return self._privacy.owner(path) is None or self._privacy.may_ask_sumdb(path)
+
+    def _audit(self, result: FetchResult, access: Access) -> None:
+        """Log which token caused a download or received a file that may be private."""
+        if access.token_name is None and not access.is_remote:
+            return
+        key = result.key
+        if result.source not in (SourceKind.STORE, SourceKind.MODULE_CACHE):
+            self._store.audit.token_used("downloaded", key, access.token_name)
+        is_unverified = not result.proven and key.kind is not FileKind.INFO
+        if not access.is_public_only and (is_unverified or not self._privacy.counts_as_public(key.module.path)):
+            self._store.audit.token_used("served", key, access.token_name)
+
+    async def _add_go_mod(self, result: FetchResult, access: Access) -> None:
+        """After downloading an `.info` file, get its go.mod for the team, which `go list -m all` does not request.
+
+        Teammates can copy only the go.mod, and accept the `.info` file only with it. The response waits for a team's
+        private module, which the node may not get from a Git host in the background. Version control has just
+        produced it anyway.
+        """
+        is_cached = result.source in (SourceKind.STORE, SourceKind.MODULE_CACHE)
+        if result.key.kind is not FileKind.INFO or is_cached or not self._used_files.is_recording:
+            return
+        key = FileKey(result.key.module, FileKind.MOD)
+        if self._privacy.owner(key.module.path) is None:
+            self._prefetcher.fetch_in_background(key)
+        elif result.source in (SourceKind.VCS, SourceKind.UPSTREAM):
+            with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):
+                self._used_files.record_file(access.session, await self._fetcher.get(key))
+
+    def _record_use(self, result: FetchResult, access: Access) -> None:
+        session = access.session
+        if access.is_container or not access.is_remote:
+            self._used_files.record_file(session, result)
+        in_advance = session is not None and session.is_in_advance
+        self._store.savings.count_file(result.key, result.source, result.size, result.delta, in_advance=in_advance)
+
+    def _pin(self, result: FetchResult, pin: Pin) -> None:
+        """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""
+        if self._write_behind.pin(result, pin):
+            return
+        try:
+            for stored in self._store.indexed_copies(result.key):
+                if stored.h1 == result.h1:
+                    self._store.add_evidence(stored, pin)
+        except StoreError as error:
+            self._pin_log.failed(str(error), file=str(result.key))
+
+    def _file_response(self, result: FetchResult, target: str) -> Response:
+        response = file_response(result)
+        # Do not cache an unverified response: `UnprovenDeliveries` must learn of every client that receives it.
+        is_final = result.proven or not self._needs_proof(result.key)
+        if is_final and result.body is not None and result.cacheable and result.source is SourceKind.STORE:
+            self._response_cache.put(target, CachedResponse(prerender(response), result))
+        return response
+
+    def _record_listing(self, session: Session | None, name: str, withheld: str | None = None) -> None:
+        self._failures.record_success(name)
+        if session is not None:
+            session.stats.record_listing(name, withheld)
+
+
+def _for_command(listing: VersionResponse, path: str, access: Access) -> VersionResponse:
+    """Leave out versions without a go.mod if the command reads the newest one only to check for deprecation."""
+    search = None if access.session is None else access.session.prefix_search
+    if listing.readable is None or search is None or not search.runs_exact_version(path):
+        return listing
+    return replace(listing, body=listing.readable)
+
+
+def _with_remote_advice(failure: FetchFailed) -> FetchFailed:
+    """Replace the advice for a temporary failure, whose commands a client on another machine cannot run."""
+    if failure.verdict is not FailureVerdict.UNAVAILABLE or failure.summary:
+        return failure
+    advice = "try again, or ask the server's operator to check its log"
+    return FetchFailed(failure.name, failure.verdict, failure.tried, advice=advice)

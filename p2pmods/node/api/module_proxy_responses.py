@@ -1,0 +1,95 @@
+"""Converts the result of a fetch into a response of the module proxy protocol."""
+
+from __future__ import annotations
+
+import io
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.httpd.message import FileBody, Response, text
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
+from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.sources.upstream.errors import UpstreamFailed
+
+if TYPE_CHECKING:
+    from p2pmods.proxy.fetch.version_lists import VersionResponse
+
+SOURCE_HEADER: Final = "P2pmods-Source"
+_CACHE_ONE_WEEK: Final = ("Cache-Control", "public, max-age=604800, immutable")
+CACHE_ONE_MINUTE: Final = ("Cache-Control", "public, max-age=60")
+NO_STORE: Final = ("Cache-Control", "no-store")
+_CONTENT_TYPES: Final = {
+    FileKind.INFO: "application/json",
+    FileKind.MOD: "text/plain; charset=utf-8",
+    FileKind.ZIP: "application/zip",
+}
+
+
+def file_response(result: FetchResult) -> Response:
+    """Return a 200 response with the file. The server handles HEAD and Range requests."""
+    headers = [
+        ("Content-Type", _CONTENT_TYPES[result.key.kind]),
+        _CACHE_ONE_WEEK if result.cacheable else CACHE_ONE_MINUTE,
+        ("ETag", f'"{result.sha256}"'),
+        (SOURCE_HEADER, result.source.value),
+    ]
+    if result.body is not None:
+        return Response(200, headers, result.body)
+    assert result.open is not None
+    return Response(200, headers, FileBody(result.open(), result.size))
+
+
+def listing_response(listing: VersionResponse, content_type: str) -> Response:
+    """Return a 200 response with a version list or the result of a query such as `@latest`."""
+    headers = [("Content-Type", content_type), CACHE_ONE_MINUTE, (SOURCE_HEADER, listing.source.value)]
+    return Response(200, headers, listing.body)
+
+
+def unshared(response: Response) -> Response:
+    """Return `response` marked so that no shared cache stores it, because other clients may not have it."""
+    caching = response.header("cache-control") or "no-store"
+    headers = [header for header in response.headers if header[0] != "Cache-Control"]
+    headers.append(("Cache-Control", caching.replace("public", "private")))
+    return Response(response.status, headers, response.body)
+
+
+def unshared_bytes(prerendered: bytes) -> bytes:
+    """Like `unshared`, for a serialized `file_response`."""
+    return prerendered.replace(b"Cache-Control: public", b"Cache-Control: private", 1)
+
+
+def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = False) -> Response:
+    """Return the error response for `failure`. The status tells the `go` command whether to try the next proxy.
+
+    A temporary failure is normally a 404, which makes `go` try the next proxy. With `strict` there is no next proxy,
+    and `go` would take a 404 to mean that the module does not exist, so the status is 503.
+
+    With `is_reported`, the user learns the reason in another way, so the body is empty. Otherwise the body is short
+    enough for `go` to print.
+    """
+    reason = "" if is_reported else failure.text()
+    cause = failure.tried[-1] if failure.tried and failure.mark is None else None
+    if isinstance(cause, UpstreamFailed) and cause.is_skippable and may_be_probe(failure.name):
+        return text(404, reason, [NO_STORE])  # Any other status would keep `go` from trying the parent paths.
+    match failure.verdict:
+        case FailureVerdict.NOT_FOUND:
+            return text(404, reason, [CACHE_ONE_MINUTE])
+        case FailureVerdict.REFUSED:
+            return text(403, reason, [NO_STORE])
+        case FailureVerdict.UNAVAILABLE:
+            return text(503 if strict else 404, reason, [NO_STORE])
+
+
+def refusal_zip(failure: FetchFailed) -> Response:
+    """Return a refusal that stops a `go` command even though a `|` follows the node in its GOPROXY.
+
+    Such a command tries the next proxy after any error status. But it checks the names in a zip only after it has
+    settled on a proxy (modfetch.downloadZip). If one lies outside the module, it prints that name, deletes the zip
+    and fails. So this is a 200 response with a zip whose only entry is empty and is named with the reason.
+    """
+    import zipfile
+
+    body = io.BytesIO()
+    with zipfile.ZipFile(body, "w") as archive:
+        archive.writestr(zipfile.ZipInfo("".join(f"\n\t{line}" for line in failure.text().splitlines())), b"")
+    return Response(200, [("Content-Type", _CONTENT_TYPES[FileKind.ZIP]), NO_STORE], body.getvalue())

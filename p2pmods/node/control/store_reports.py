@@ -1,0 +1,239 @@
+"""Builds the JSON reports that need only the store, and so work without a running node."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.report import traffic_report
+from p2pmods.proxy.alarms.kinds import alarm_kind, alarm_subject
+from p2pmods.store.eviction_and_withdrawal import is_above_high_water
+from p2pmods.store.trust.evidence import source_report
+from p2pmods.store.types import FileTraffic
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.base.reports.alarms import AlarmSummary
+    from p2pmods.base.reports.dashboard import RefusedReport
+    from p2pmods.base.reports.mesh import PrivateFile
+    from p2pmods.base.reports.modules import (
+        CooldownReport,
+        FileReport,
+        MarkReport,
+        PinnedFileReport,
+        RefusalReport,
+        SearchReport,
+        UploadReport,
+        WhyReport,
+    )
+    from p2pmods.base.reports.status import StatusReport, UsageReport
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.store.store import Store, StoreStatistics
+    from p2pmods.store.types import Alarm, StoredFile, Usage
+
+MAX_LISTED: Final = 100  # entries in one list
+
+
+def status_report(
+    statistics: StoreStatistics,
+    unproven: int | None,
+    limit: int | None,
+    module_cache: Usage | None = None,
+    zips: tuple[int, int] | None = None,
+) -> StatusReport:
+    """Return `status --json` for a stopped node. A running node overwrites the fields that it knows better.
+
+    `limit` is the disk limit in bytes. `module_cache` counts the files that only Go's module cache has, and `zips` is
+    the result of `Store.zip_counts`. Both are None while they are unknown.
+    """
+    stored_zips, module_cache_zips = zips or (None, None)
+    saved = statistics.saved_today
+    over = limit is not None and is_above_high_water(statistics.bytes - statistics.linked_bytes, limit)
+    return {
+        "node_id": None,
+        "name": None,
+        "version": None,
+        "api": None,
+        "peer": None,
+        "uptime_s": None,
+        "held": {
+            "modules": statistics.modules,
+            "zips": stored_zips,
+            "files": statistics.files,
+            "bytes": statistics.bytes,
+            "linked": statistics.linked_bytes,
+            "unproven": unproven,
+            "private": None,
+            "limit": limit,
+            "over": over,
+            "module_cache": None if module_cache is None else _usage(module_cache, module_cache_zips),
+        },
+        "quarantined": statistics.quarantined,
+        "traffic": {name: traffic_report(traffic) for name, traffic in statistics.traffic.items()},
+        "given": traffic_report(statistics.uploaded),
+        "deltas": traffic_report(statistics.deltas),
+        "today": {
+            name: traffic_report(statistics.traffic_today.get(name, FileTraffic())) for name in statistics.traffic
+        },
+        "saved_today": {
+            "peers": traffic_report(saved.peers),
+            "cache": traffic_report(saved.cache),
+            "deltas": traffic_report(saved.deltas),
+        },
+        "commands": [],
+        "upstream": {"state": "offline"},
+        "peers": [],
+        "mesh": {"state": "off", "problem": "the node is not running"},
+        "swarms": [],
+        "all_peers": [],
+        "failures": [],
+        "alarms": [alarm_json(alarm) for alarm in statistics.alarms if not alarm.acknowledged],
+        "trouble": statistics.disk_error,
+    }
+
+
+def why_report(
+    store: Store, module: ModuleVersion, cooldown: CooldownReport | None = None, *, is_needed: bool = False
+) -> WhyReport | None:
+    """Return `why --json`: each file's source and evidence, or None if the version is unknown. Blocks.
+
+    `cooldown` is the result of `Cooldown.report`. `is_needed` means that some project needs the version.
+    """
+    files = [_file(store, stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
+    pinned: list[PinnedFileReport] = [
+        {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_report(file.source)}
+        for file in store.pinned.files_for(module)
+    ]
+    refusals: list[RefusalReport] = [
+        {"name": r.key.kind.value, "source": source_report(r.source), "reason": r.reason}
+        for r in store.side_tables.refusals(module)
+    ]
+    marks: list[MarkReport] = [
+        {"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)
+    ]
+    open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
+    related = [a for a in open_alarms if alarm_kind(a.id).concerns_module(alarm_subject(a.id), module)]
+    alarms = list(map(alarm_json, related))
+    given: list[UploadReport] = [{"to": node, "at": at} for node, at in store.audit.receivers(module).items()]
+    if not (files or pinned or refusals or marks or alarms or cooldown or given or is_needed):
+        return None
+    return {
+        "module": module.path,
+        "version": module.version,
+        "files": files,
+        "pinned": pinned,
+        "refused": refusals,
+        "marks": marks,
+        "alarms": alarms,
+        "cooldown": cooldown,
+        "given": given,
+    }
+
+
+def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchReport:
+    """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
+    count, rows = store.file_rows.search(text, MAX_LISTED)
+    only_pinned: dict[ModuleVersion, list[StoredFile]] = {}
+    for file in _pinned_files(store):
+        module = file.key.module
+        if text.lower() in str(module).lower() and not any(store.rows_for(FileKey(module, k)) for k in FileKind):
+            only_pinned.setdefault(module, []).append(file)
+    for module, files in sorted(only_pinned.items())[: MAX_LISTED - len(rows)]:
+        has_zip = any(file.key.kind is FileKind.ZIP for file in files)
+        rows.append((module.path, module.version, max(file.size for file in files), False, has_zip))
+    return {
+        "count": count + len(only_pinned),
+        "modules": [
+            {
+                "module": path,
+                "version": version,
+                "bytes": size,
+                "proven": proven,
+                "zip": has_zip,
+                "private": privacy is not None and not privacy.may_ask_sumdb(path),
+            }
+            for path, version, size, proven, has_zip in rows
+        ],
+    }
+
+
+def _pinned_files(store: Store) -> list[StoredFile]:
+    """Return all pinned files, including the copies that are kept for teammates. Blocks."""
+    modules = {key.module for key, _ in store.pinned.hashes()}
+    return [file for module in modules for file in store.pinned.files_for(module)]
+
+
+def private_files(
+    store: Store, module_cache: ModuleCache | None, team_for: Callable[[str], str | None]
+) -> list[PrivateFile]:
+    """Return the cached zips and go.mod files of the paths that `team_for` assigns to a team. Blocks.
+
+    Go's module cache is read directly, because the index learns of new files there only at the next scan.
+    """
+    sizes: dict[FileKey, int] = {}
+    if module_cache is not None:
+        sizes |= module_cache.sizes(lambda path: team_for(path) is not None)
+    for files in itertools.chain([_pinned_files(store)], store.pages()):
+        sizes |= {file.key: file.size for file in files if team_for(file.key.module.path)}
+    return [
+        {
+            "module": key.module.path,
+            "version": key.module.version,
+            "kind": key.kind.value,
+            "bytes": size,
+            "team": team,
+        }
+        for key, size in sorted(sizes.items())
+        if key.kind is not FileKind.INFO and (team := team_for(key.module.path)) and not store.marks(key)
+    ]
+
+
+def refused_report(store: Store) -> RefusedReport:
+    """Return the blocked versions and the rejected downloads of all modules, newest first. Blocks."""
+    marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_LISTED]
+    refusals = store.side_tables.all_refusals()[: -MAX_LISTED - 1 : -1]
+    return {
+        "withdrawn": [
+            {"module": mark.module.path, "version": mark.module.version, "state": mark.state.value, "at": mark.at}
+            for mark in marks
+        ],
+        "refused": [
+            {
+                "module": refusal.key.module.path,
+                "version": refusal.key.module.version,
+                "name": refusal.key.kind.value,
+                "source": source_report(refusal.source),
+                "reason": refusal.reason,
+            }
+            for refusal in refusals
+        ],
+    }
+
+
+def alarm_json(alarm: Alarm) -> AlarmSummary:
+    """Return the alarm as it appears in `status --json`."""
+    return {
+        "id": alarm.id,
+        "short": alarm.short_id,
+        "since": alarm.since,
+        "text": alarm.text,
+        "evidence": alarm.evidence,
+    }
+
+
+def _file(store: Store, stored: StoredFile) -> FileReport:
+    return {
+        "name": stored.key.kind.value,
+        "sha256": stored.sha256,
+        **stored.to_json(),
+        "source": source_report(replace(stored.source, delta=store.file_rows.delta(stored))),
+        "proven": stored.proven,
+    }
+
+
+def _usage(usage: Usage, zips: int | None) -> UsageReport:
+    return {"modules": usage.modules, "files": usage.files, "bytes": usage.bytes, "zips": zips}

@@ -1,0 +1,88 @@
+"""The requests behind `p2pmods team`. `commands.py` lists their routes. Each raises BadRequest or UserError."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import trio
+
+from p2pmods.base.errors import BadRequest
+from p2pmods.config.policy.rules import Rules
+from p2pmods.config.team_policy import parse_policy
+from p2pmods.config.tickets import LABEL, MAX_LIFETIME
+from p2pmods.config.values import parse_peers
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from p2pmods.base.reports.team import DeniedNeeds
+    from p2pmods.builds.projects.reports import ProjectReports
+    from p2pmods.config.team_policy import TeamPolicy
+    from p2pmods.mesh.team.administration import Administration
+    from p2pmods.protocol.replication.needs import Need
+
+MAX_DENIED_NAMES: Final = 5  # versions that a preview names for one machine
+
+T = TypeVar("T")
+
+
+def _field(body: Mapping[str, Any], name: str, kind: type[T]) -> T:
+    if type(value := body.get(name, kind())) is not kind:
+        raise BadRequest(f'invalid request: "{name}" has the wrong type')
+    return value
+
+
+def _names(body: Mapping[str, Any]) -> list[str]:
+    if not (names := _field(body, "members", list)) or not all(type(name) is str for name in names):
+        raise BadRequest('invalid request: "members" must be a list of names')
+    return names
+
+
+async def edit_team(admin: Administration, projects: ProjectReports, body: Mapping[str, Any]) -> object:
+    """Carry out the `action` in the body of `POST teams/NAME`."""
+    try:
+        match action := body.get("action"):
+            case "create":
+                await admin.found(_field(body, "code", str))
+                return {}
+            case "invite":
+                lifetime, label = _field(body, "lifetime", int), _field(body, "label", str)
+                if not (LABEL.fullmatch(label) if label else 0 < lifetime <= MAX_LIFETIME):
+                    raise BadRequest('invalid request: it needs a valid "lifetime" or "label"')
+                return await admin.invite(lifetime, label, parse_peers(_field(body, "addresses", list)))
+            case "appoint" | "dismiss":
+                member, code = _field(body, "member", str), _field(body, "code", str)
+                return {"node_id": await admin.set_admin(member, code, is_admin=action == "appoint")}
+            case "approve":
+                return {"told": await admin.approve(_names(body))}
+            case "refresh":
+                await admin.refresh()
+                return {}
+            case "preview_policy" | "set_policy":
+                policy = await trio.to_thread.run_sync(parse_policy, text := _field(body, "text", str))
+                if action == "set_policy":
+                    replaced = _field(body, "replaced", str) if "replaced" in body else None
+                    return {"told": await admin.set_policy(text, replaced)}
+                return {"denied": await trio.to_thread.run_sync(_denied_needs, policy, projects, admin)}
+    except ValueError as error:
+        raise BadRequest(f"invalid request: {error}") from error
+    raise BadRequest('invalid request: unknown "action"')
+
+
+def _denied_needs(policy: TeamPolicy, projects: ProjectReports, admin: Administration) -> list[DeniedNeeds]:
+    """Return the versions that `policy` would deny to this machine's projects and the announced ones. Blocks."""
+    rules = Rules(policy.deny, policy.allow)
+    needs: dict[str, Iterable[Need]] = dict(projects.announced(admin.name))
+    needs[admin.node_id] = [need for project in projects.projects.all() for need in project.build]
+
+    @cache
+    def is_denied(need: Need) -> bool:
+        return need.is_zip and rules.covers(need.path) and rules.denial(need.key.module) is not None
+
+    denied = {node: sorted({str(need.key.module) for need in filter(is_denied, own)}) for node, own in needs.items()}
+    return [
+        {"node_id": node, "count": len(names), "versions": names[:MAX_DENIED_NAMES]}
+        for node, names in denied.items()
+        if names
+    ]

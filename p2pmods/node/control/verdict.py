@@ -1,0 +1,91 @@
+"""Sums up a status report: whether p2pmods is working. `health.py` finds what needs the user's attention.
+
+The node calls this for the dashboard. `p2pmods status` and `p2pmods doctor` call it too, because their shell may
+override Go's settings and the node may be stopped or older. It therefore imports little and needs no new keys.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from p2pmods.base.errors import UserError
+from p2pmods.config.off_record import is_off
+from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.self_address import SelfAddresses
+from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.values import Address
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.base.reports.mesh import SwarmReport
+    from p2pmods.base.reports.status import AttentionItem, GoReport, StatusReport, VerdictReport
+
+PUBLIC: Final = "public"
+
+
+def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") -> GoReport:
+    """Return whether the value `goproxy` leads to the node of `data`. `api` is the node's URL if it is running."""
+    record = None
+    with suppress(UserError):  # `doctor` reports a damaged record.
+        record = read_setup_record(data)
+    first, *fallbacks = re.split("[,|]", goproxy.strip(" ,|"))
+    if api is not None:
+        url = urlsplit(api)
+        # The record has a host name if `listen` does.
+        recorded = record.node if record is not None and urlsplit(record.node).port == url.port else None
+        uses_node = SelfAddresses(Address(url.hostname or "", url.port or 0), recorded).matches(first.strip())
+    else:
+        uses_node = record is not None and SelfAddresses(Address("", 0), record.node).matches(first.strip())
+    strict = uses_node and not fallbacks
+    exposes = gonoproxy == VIA_NODE and not strict
+    go: GoReport = {
+        "set_up": record is not None,
+        "uses_node": uses_node,
+        "strict": strict,
+        "exposes_private": exposes,
+    }
+    if is_off(data):
+        go["off"] = True
+    return go
+
+
+def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:
+    """Return the swarms other than the public one."""
+    return [swarm for swarm in swarms if swarm["name"] != PUBLIC]
+
+
+def is_untouched(report: StatusReport, go: GoReport) -> bool:
+    """Return whether nothing is set up: no node has run, `go` is unchanged, and no team has been joined."""
+    return report["node_id"] is None and not (go["set_up"] or go.get("off")) and not teams(report.get("swarms", []))
+
+
+def is_server(report: StatusReport) -> bool:
+    """Return whether the node serves other machines, so that the `go` command on this one need not use it."""
+    return "https" in report or report.get("serves_remote", False)
+
+
+def is_available(report: StatusReport) -> bool:
+    """Return whether the node is running, or would be started by the next request."""
+    return report["api"] is not None or report.get("starts_on_demand", False)
+
+
+def verdict(report: StatusReport, attention: list[AttentionItem]) -> VerdictReport:
+    """Sum up `report`, which must have `go`, and the problems that were found in it."""
+    go = report["go"]
+    if not is_available(report):
+        text = "p2pmods is not set up yet." if is_untouched(report, go) else "p2pmods is not running."
+        return {"ok": False, "text": "p2pmods is off." if go.get("off") else text, "attention": attention}
+    state = "is running" if report["api"] else "starts on demand"
+    is_used = go["uses_node"] or is_server(report)
+    if not is_used:
+        text = f"p2pmods {state}, but `go` does not use it."
+    elif count := len(attention):
+        text = f"p2pmods {state}, but {count} {'thing needs' if count == 1 else 'things need'} attention."
+    else:
+        clients = "clients over HTTPS" if "https" in report else "clients on other machines"
+        text = f"p2pmods {state}, and {'`go` uses it' if go['uses_node'] else f'serves {clients}'}."
+    return {"ok": is_used and not attention, "text": text, "attention": attention}

@@ -1,0 +1,13 @@
+"""Finds the module files and version lists that clients request.
+
+Open `fetcher.py` first: it defines the order in which the sources of a file are tried. `sources.py` implements each
+source, with the help of `peers/` for those that are other nodes. Whatever arrives is verified and stored by
+`p2pmods.proxy.ingest`.
+
+- `version_lists.py` answers `@v/list`, `@latest` and queries, and `version_cooldown.py` hides new versions from them.
+- `prefetch.py` downloads files before the `go` command requests them.
+- `upstream_block_check.py` and `withdrawals.py` stop serving versions that the upstream has withdrawn or blocked.
+- `cache_contents.py` and `recent_failures.py` track the cached files and the failed requests.
+  `probe_failure_filter.py` recognizes the failures that are a normal part of finding a package's module.
+- `limits.py` has the timeouts.
+"""

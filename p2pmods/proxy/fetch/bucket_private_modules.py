@@ -1,0 +1,164 @@
+"""Downloads private modules from the bucket, for a node that has `bucket_private` set.
+
+A teammate proves that it belongs to the team by knowing its secret. The bucket proves nothing: whoever can write to
+it can generate a key and sign a manifest. So a file is accepted only if its hash is in one of these:
+
+- A manifest that this node has accepted before.
+- The bucket's manifest, if this node has signed it, or `need` of the nodes that are listed in `signers`. An empty
+  `signers` trusts nobody here. The signers need not exist any more, so a new seed can restore a lost one's modules.
+- The client's go.sum. The file is then pinned, and served only to clients that have the same hash.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, StoreError, Unavailable
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.sumdb.note import MAX_NOTE
+from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo, parse_versions, trim_info
+from p2pmods.sources.bucket.client import BUCKET
+from p2pmods.sources.bucket.layout import file_key, versions_prefix
+from p2pmods.sources.upstream.limits import RESOURCE_KINDS
+from p2pmods.store.files.manifests import manifest_name
+from p2pmods.store.trust.evidence import Signed
+from p2pmods.store.trust.file_verification import ExpectedHash
+from p2pmods.store.trust.manifest import open_manifest
+
+if TYPE_CHECKING:
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.proxy.fetch.limits import SearchLimits
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.proxy.ingest.ingester import Ingester
+    from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
+    from p2pmods.proxy.ingest.spool import Spool
+    from p2pmods.sources.bucket.reader import BucketReader
+    from p2pmods.store.trust.manifest import SignedManifest, Signers
+
+
+class BucketPrivateModules:
+    """The bucket as a source of private modules. See BucketReader for `is_last_resort`."""
+
+    def __init__(
+        self,
+        reader: BucketReader,
+        ingester: Ingester,
+        manifests: ManifestVerifier,
+        signers: Signers,
+        *,
+        privacy: Privacy,
+        limits: SearchLimits,
+    ) -> None:
+        self._privacy = privacy
+        self._reader = reader
+        self._ingester = ingester
+        self._manifests = manifests
+        self._signers = signers
+        self._limits = limits
+
+    def covers(self, path: str) -> bool:
+        """Return whether the module is private, so that it is read from the bucket's private part."""
+        return not self._privacy.counts_as_public(path)
+
+    async def fetch(self, key: FileKey, spool: Spool, h1: str | None, *, is_last_resort: bool) -> FetchResult:
+        """Download a file to the empty `spool` and verify it. Raises SourceError, and leaves `spool` to the caller.
+
+        `h1` is the hash in the client's go.sum, if that is known.
+        """
+        signed = await self._read_manifest(key.module, is_last_resort=is_last_resort)
+        is_info = key.kind is FileKind.INFO
+        expected = await self._expected_hash(signed, FileKind.MOD if is_info else key.kind)
+        if expected is None and h1 is None:
+            raise self._refusal(key, signed)
+        if expected is None and is_info:
+            raise PlaceholderInfo(BUCKET, "has only an untrusted copy")
+        if not is_info and h1 is not None and (expected is None or expected.h1 != h1):
+            expected = None
+            if signed.manifest.h1(key.kind) != h1:
+                raise Refused(BUCKET, "its copy does not match go.sum")
+        try:
+            limit = RESOURCE_KINDS[key.kind].max_size
+            await self._reader.download(file_key(key), spool, limit, is_last_resort=is_last_resort)
+            return await self._ingest(key, spool, expected, h1)
+        except StoreError as error:
+            raise Unavailable("cache", str(error)) from error
+
+    async def versions(self, path: str, *, is_last_resort: bool) -> list[str]:
+        """Return the highest versions whose zips are in the bucket with a trusted manifest."""
+        names, trusted = list[str](), list[str]()
+        with suppress(SourceError):
+            names = await self._reader.names(
+                versions_prefix(path), lambda key: key.endswith(".zip"), is_last_resort=is_last_resort
+            )
+        _, highest = await trio.to_thread.run_sync(parse_versions, path, names, self._limits.max_listed_versions)
+
+        async def check(version: str) -> None:
+            with suppress(SourceError):
+                signed = await self._read_manifest(ModuleVersion(path, version), is_last_resort=is_last_resort)
+                if signed.manifest.zip_h1 is not None and self._is_trusted(signed):
+                    trusted.append(version)
+
+        async with trio.open_nursery() as nursery:
+            for version in highest:
+                nursery.start_soon(check, version)
+        return trusted
+
+    async def _read_manifest(self, module: ModuleVersion, *, is_last_resort: bool) -> SignedManifest:
+        """Return the bucket's manifest, which may be signed by anyone. Raises SourceError."""
+        note = await self._reader.get(manifest_name(module), MAX_NOTE, is_last_resort=is_last_resort)
+        try:
+            return open_manifest(note, module)
+        except MalformedData as error:
+            self._reader.reject(manifest_name(module), str(error))
+            raise Refused(BUCKET, str(error)) from error
+
+    def _is_trusted(self, signed: SignedManifest) -> bool:
+        """Return whether this node or enough listed signers have signed, or this node has accepted the same text."""
+        signers, stored = self._signers, self._manifests.read(signed.manifest.module)
+        if stored is not None and stored.manifest == signed.manifest and signers.accepts(stored):
+            return True
+        is_own = signers.local_id in signed.signatures
+        return is_own or (bool(signers.allowed) and signers.accepts(signed))
+
+    async def _expected_hash(self, signed: SignedManifest, kind: FileKind) -> ExpectedHash | None:
+        """Store `signed` if it is trusted and contradicts nothing, and return the hash in the stored manifest."""
+        module, signers = signed.manifest.module, self._signers
+        is_accepted = await self._manifests.import_manifest(signed)
+        if not is_accepted and signers.local_id in signed.signatures and not self._manifests.has(module):
+            await self._manifests.add_own(signed)  # Only the cache was lost, not the key.
+        stored = self._manifests.read(module)
+        if stored is None or not signers.accepts(stored):
+            return None
+        if stored.manifest.contradicts(signed.manifest):
+            return None
+        h1 = stored.manifest.h1(kind)
+        return (
+            None
+            if h1 is None
+            else ExpectedHash(h1, Signed(tuple(sorted(signers.trusted(stored.signatures, module.path)))))
+        )
+
+    def _refusal(self, key: FileKey, signed: SignedManifest) -> SourceError:
+        """Return why the bucket's manifest does not verify `key`."""
+        if key.kind is FileKind.ZIP and signed.manifest.zip_h1 is None:
+            return NotFound(BUCKET, "not found")
+        if self._is_trusted(signed):
+            return Refused(BUCKET, f"its copy of {key.module} differs from the one that this node accepted first")
+        return Refused(
+            BUCKET,
+            f"{key.module} is not signed by enough of the nodes in `signers` (need {self._signers.required})",
+            advice="list your own nodes in `signers`, including those that no longer exist",
+        )
+
+    async def _ingest(self, key: FileKey, spool: Spool, expected: ExpectedHash | None, h1: str | None) -> FetchResult:
+        with self._reader.verifying(file_key(key)) as source:
+            if key.kind is FileKind.INFO:
+                data = spool.read(0, spool.size)
+                spool.discard()
+                return await self._ingester.ingest_metadata(key, trim_info(data), source)
+            if expected is None:
+                return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+            return await self._ingester.ingest_signed(key, spool.content(), source, expected)

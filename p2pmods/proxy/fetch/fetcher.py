@@ -1,0 +1,375 @@
+"""Finds a module file for a request, and defines the order in which its sources are tried.
+
+A file that is not in the store may be in Go's module cache, on a peer or at the upstream. The cheapest source should
+win, but any of them may be slow or gone, and a stalled build is worse than a duplicate download.
+
+The order is therefore written as three tables below, each a generator of attempts for a `race`. An attempt starts
+when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
+
+1. `local_sources` come first, because they need no network.
+2. A private module that a team shares then uses `team_sources`: teammates, the bucket, the module's origin,
+   and then the copies that teammates keep for each other.
+3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
+   the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
+   `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
+
+The first pass through either table is fail-fast: it gives up on an unresponsive upstream early, so that peers
+can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
+upstream.
+
+Invariants:
+
+- No other module decides the order. To add a source, add a method to `Search` and a row to a table.
+- Nothing is stored or served unless it has passed the checks in `p2pmods.store.trust`.
+- Identical requests share one fetch (singleflight), which continues if a client disconnects.
+- A policy refusal from the upstream ends the search, so a peer's copy cannot bypass it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.singleflight import ModuleSingleflight
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
+from p2pmods.base.errors import (
+    P2pmodsError,
+    SourceError,
+    StoreChanged,
+    StoreError,
+)
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
+from p2pmods.proxy.fetch.sources import Search, Sources
+from p2pmods.proxy.fetch.withdrawals import refused_failure
+from p2pmods.proxy.ingest.fetch_result import (
+    CachedOnlyMiss,
+    FailureVerdict,
+    FetchFailed,
+    FetchResult,
+    failure_verdict,
+    synthesized_info,
+)
+from p2pmods.sources.upstream.errors import PolicyRefusal
+from p2pmods.store.trust.evidence import SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from p2pmods.proxy.fetch.cache_contents import LocalFiles
+    from p2pmods.proxy.fetch.recent_failures import RecentFailures
+
+# The maximum number of prefetched files whose source is remembered until a client requests them.
+MAX_PREFETCH_SOURCES: Final = 10_000
+
+SourceTable = Iterator[Attempt[FetchResult]]
+
+# The tables of sources. Each method of `Search` says when its source has something to offer.
+
+
+def local_sources(search: Search) -> SourceTable:
+    """Yield the sources on this machine, which are tried after a miss in the store."""
+    yield _source(search.awaiting_proof)
+    yield _source(search.pinned)
+    yield _source(search.module_cache)
+
+
+def team_sources(search: Search) -> SourceTable:
+    """Yield the sources of a private module that a team shares."""
+    yield _source(search.running_search)
+    head_start = search.teammates_head_start()
+    yield _source(search.teammates, head_start=head_start)
+    yield _source(search.bucket, head_start=head_start)
+    yield _source(search.origin, is_fail_fast=True)
+    yield _source(search.team_copies)
+    yield _source(search.bucket_as_last_resort)
+    yield _source(search.end_if_redundant)
+    if search.retry_unresponsive_upstream():  # there is no copy, and the connection may only be slow
+        yield _source(search.origin)
+
+
+def default_sources(search: Search) -> SourceTable:
+    """Yield the sources of a module that no team shares."""
+    yield _source(search.neighbors_during_outage)
+    yield _source(search.running_search)
+    yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
+    yield _source(search.providers_before_bucket)
+    yield _source(search.bucket_metadata)
+    yield _source(search.home, is_fail_fast=True)
+    yield _source(search.bucket)
+    yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)
+    yield _source(search.providers, is_fail_fast=True)
+    yield _source(search.neighbors)
+    yield _source(search.bucket_as_last_resort)
+    yield _source(search.end_if_redundant)
+    if search.retry_unresponsive_upstream():  # no peer has the file, and the connection may only be slow
+        yield _source(search.home)
+        yield _source(search.upstream, head_start=search.limits.upstream_head_start)
+        yield _source(search.providers)
+    yield _source(search.peer_download)
+
+
+def _source(
+    fetch: Callable[[], Awaitable[FetchResult | None]], *, is_fail_fast: bool = False, head_start: float = math.inf
+) -> Attempt[FetchResult]:
+    """Turn a method of `Search` into an attempt for `race`.
+
+    With `is_fail_fast`, an unresponsive upstream counts as failed. The next source starts in parallel after
+    `head_start` seconds. A policy refusal ends the race.
+    """
+
+    async def call() -> FetchResult:
+        with fail_fast() if is_fail_fast else nullcontext():
+            if (found := await fetch()) is None:
+                raise NoResult
+            return found
+
+    return Attempt(call, head_start, final_errors=PolicyRefusal)
+
+
+class Fetcher:
+    """Gets the immutable files (`.info`, `.mod` and zip) of module versions from the store or from `sources`."""
+
+    def __init__(self, sources: Sources, local_files: LocalFiles, failures: RecentFailures) -> None:
+        self.local_by_hash = sources.local_by_hash
+        self.get_uncommitted = sources.get_uncommitted
+        self.attach_proof = sources.prover.attach_proof  # for a proof that was fetched on behalf of a peer
+        self._sources = sources
+        self._store = sources.store
+        self._upstream = sources.upstream
+        self._peers = sources.peers
+        self._prover = sources.prover
+        self._ingester = sources.ingester
+        self._write_behind = sources.write_behind
+        self._policy_check = sources.policy_check
+        self.local_files = local_files
+        self._failures = failures
+        self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
+        # The source and provider of each prefetched file that no client has requested yet.
+        self._prefetch_sources: BoundedDict[FileKey, FetchResult] = BoundedDict(MAX_PREFETCH_SOURCES)
+        self._singleflight: ModuleSingleflight[FetchResult] = ModuleSingleflight(
+            sources.nursery, (FetchFailed, StoreError)
+        )
+
+    async def get(self, key: FileKey, *, cached_only: bool = False, h1: str | None = None) -> FetchResult:
+        """Return the file from the first source that has it.
+
+        With `cached_only`, look only in the store and in Go's module cache.
+
+        `h1` is the hash in the client's go.sum. A file with that hash is accepted even if there is no other evidence
+        for it. A file with a different hash is returned only if it is verified, or if no source has the matching one.
+
+        The first client to request a prefetched file sees the source that it came from, not the store.
+
+        Raises FetchFailed, and StoreError if the index is unavailable.
+        """
+        try:
+            if not cached_only and (fresh := await self._bypass_withdrawal(key)) is not None:
+                return fresh
+            result = await self._find(key, cached_only=cached_only, h1=h1)
+            if not cached_only:
+                await self._policy_check.enforce(result)
+        except VersionRefused as error:
+            raise refused_failure(str(key), error.mark) from error
+        return result
+
+    async def _bypass_withdrawal(self, key: FileKey) -> FetchResult | None:
+        """Handle a client's request for a withdrawn version as `go` alone would, by asking the upstream again.
+
+        Returns an `.info` or `.mod` file if the upstream still serves it, and None in every other case. For a zip,
+        this may reinstate the version, so that the normal search finds it.
+        """
+        if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not has_waiting_client():
+            return None
+        if key.kind is FileKind.ZIP:
+            await self._policy_check.retry_refused(key.module)
+            return None
+        with suppress(SourceError), fail_fast():
+            if (result := await Search(self._sources, key, None).upstream()) is not None:
+                return replace(result, cacheable=False)
+        return None
+
+    async def _find(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
+        joined_prefetch = has_waiting_client() and key in self._prefetching
+        try:
+            result = await self._get(key, cached_only=cached_only, h1=h1)
+        except FetchFailed as failure:
+            self._store.check_allowed(key)  # if the search led to a withdrawal, that is the better error
+            if not joined_prefetch or failure.verdict is not FailureVerdict.UNAVAILABLE:
+                raise
+            # We joined a prefetch that was already running. It ran at low priority among many others, so its failure
+            # says little. Retry once, now that a client is waiting.
+            result = await self._get(key, cached_only=cached_only, h1=h1)
+        if has_waiting_client() and (prefetched := self._prefetch_sources.pop(key, None)) is not None:
+            result = replace(result, source=prefetched.source, provider=prefetched.provider, delta=prefetched.delta)
+        if h1 is None or result.h1 in (None, h1) or result.proven:
+            return result
+        flight_key = "named", key, cached_only, h1
+        return await self._singleflight.get(
+            key.module.path, flight_key, partial(self._fetch_by_hash, result, h1, cached_only)
+        )
+
+    async def _get(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
+        try:
+            self._store.check_allowed(key)
+            pending = self._pending(key)
+            if pending is not None:  # if its prefetch is just finishing, join it to learn the file's source
+                return await self._join_fetch(key, cached_only, h1) if key in self._prefetching else pending
+            # An internal error counts as a cache miss.
+            with error_boundary("a cache read", expected=P2pmodsError, file=str(key)):
+                stored = await self._store.get(key)
+                if stored is not None and self._store.is_still_trusted(stored):
+                    if stored.source.kind is SourceKind.PEER and not cached_only:
+                        self._prover.store_record(key)
+                    return self._ingester.from_store(stored)
+                if stored is not None and h1 is not None and stored.h1 == h1:  # It needs no signer for this client.
+                    return replace(self._ingester.from_store(stored), cacheable=False)
+            # `go` asks for two files at a time, so a search that only finds a prefetched file would slow it down.
+            bucket = None if key in self._prefetching else self._sources.bucket
+            if bucket is not None and h1 is not None and (deferred := bucket.deferred.get(key, h1)) is not None:
+                return deferred
+        except (StoreChanged, StoreError):
+            pass  # the file changed or the disk failed since the lookup: treat it as a miss
+        return await self._join_fetch(key, cached_only, h1)
+
+    async def _join_fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
+        flight_key = key, cached_only, h1
+        result = await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
+        if (mark := self._store.refusal(key)) is not None and mark.state not in UPSTREAM_STATES:
+            raise VersionRefused(mark)  # It was refused during the download. `PolicyCheck` handles the other marks.
+        return result
+
+    async def _fetch_by_hash(self, local: FetchResult, h1: str, cached_only: bool) -> FetchResult:
+        """Return the file with the hash `h1` from any source, or else `local`, the local file with a different hash.
+
+        A file that is found by hash is only for commands whose go.sum has that hash, so it is not cacheable.
+        """
+        key, found = local.key, None
+        if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):
+            found = await self.local_by_hash.find(key, h1)
+            if found is None and not cached_only:
+                found = await Search(self._sources, key, h1).neighbors()
+                found = found or await download_by_hash(self._ingester, self._upstream, key, h1)
+        return local if found is None else replace(found, cacheable=False)
+
+    async def get_for_peer(self, key: FileKey) -> FetchResult:
+        """Return an `.info` or `.mod` file that a peer requests from this node as its home. Raises FetchFailed.
+
+        A cached file is not fetched again, even if it is still unverified. See PeerMetadataCache.
+        """
+        assert self._peers is not None
+        if (mark := self._store.refusal(key)) is not None:
+            raise refused_failure(str(key), mark)
+        if (download := self._sources.downloads.get(key)) is not None:  # this node is downloading it for a client
+            await download.wait()
+        pending = self._pending(key)
+        if pending is not None:
+            return pending
+        cached = None
+        with suppress(StoreError, VersionRefused):
+            stored = await self._store.get(key)
+            body = None if stored is None else self._ingester.from_store(stored).body
+            if stored is not None and body is not None:
+                cached = (body, stored.source)
+        return await self._peers.metadata_cache.fetch(key, cached)
+
+    def _pending(self, key: FileKey) -> FetchResult | None:
+        """Return the file if it is waiting to be written to the store."""
+        pending = self._write_behind.get(key)
+        return None if pending is None else replace(pending, source=SourceKind.STORE)
+
+    async def _fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
+        """Try all sources of a file that is not in the store. Raises FetchFailed."""
+        pending = self._pending(key)
+        if pending is not None:
+            return pending  # it arrived during this request's store lookup
+        tried: list[SourceError] = []
+        search = Search(self._sources, key, h1, partial(self._can_synthesize, key, h1))
+        for attempt in local_sources(search):  # They never run in parallel, so this needs no race.
+            try:
+                with suppress(NoResult):
+                    return await attempt.call()
+            except SourceError as error:
+                tried = [error.with_traceback(None)]  # A cycle through this frame would keep the result's file open.
+        if cached_only:
+            tried.append(CachedOnlyMiss())
+        else:
+            try:
+                return await self._fetch_remote(key, search)
+            except SourceError as error:
+                if self._peers is not None:
+                    tried.append(self._peers.fetcher.explain_miss(key))
+                if search.bucket_error is not None:
+                    tried.append(search.bucket_error)
+                tried.append(error)  # must be last, because the last error decides the verdict
+        if key.kind is FileKind.INFO and await self._can_synthesize(key, h1):
+            return synthesized_info(key)
+        raise self._record_failure(key, tried, self._team_advice(key, h1))
+
+    async def _can_synthesize(self, key: FileKey, h1: str | None) -> bool:
+        await self._write_behind.wait_empty()
+        return self.local_files.has_mod_or_zip(key.module, h1)
+
+    async def _fetch_remote(self, key: FileKey, search: Search) -> FetchResult:
+        """Fetch the file from another machine, and remember the source of a prefetch. Raises SourceError."""
+        if has_waiting_client():
+            return await self._search_remote(key, search)
+        self._prefetching.add(key)
+        try:
+            result = await self._search_remote(key, search)
+        finally:
+            self._prefetching.discard(key)
+        if not has_waiting_client():
+            self._prefetch_sources[key] = replace(result, body=None, open=None)  # Do not keep the file open.
+        return result
+
+    async def _search_remote(self, key: FileKey, search: Search) -> FetchResult:
+        is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
+        table = team_sources if is_shared else default_sources
+        result = None
+        try:
+            result = await race(table(search), recoverable=SourceError)
+        finally:
+            search.finish(result)
+        return result
+
+    def _team_advice(self, key: FileKey, h1: str | None) -> str:
+        """Return the advice to create a team if only a peer's cache could still have the file, or else ""."""
+        peers = self._peers
+        if (
+            h1 is None
+            or peers is None
+            or not self._upstream.is_offline
+            or not peers.fetcher.has_only_public_peers(key)
+        ):
+            return ""
+        return f"to get it from a peer's cache, run `{suggest('team create NAME')}` and have the peer join the team"
+
+    def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
+        """Add the advice to use `p2pmods run` to `failure`, if teammates might have the file.
+
+        This is for a client whose go.sum is unknown. Without it, the node cannot request the file by hash.
+        """
+        peers, is_unavailable = self._peers, failure.verdict is FailureVerdict.UNAVAILABLE
+        if peers is None or not (
+            is_unavailable and self._upstream.is_offline and peers.fetcher.has_private_peers(key)
+        ):
+            return failure
+        advice = f"build with `{suggest('run -- go build ./...')}` to request it from teammates by its go.sum hash"
+        return FetchFailed(failure.name, failure.verdict, failure.tried, failure.summary, advice)
+
+    def _record_failure(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:
+        failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=advice)
+        if has_waiting_client():  # a failed prefetch is not worth reporting
+            self._failures.add(failure)
+        return failure

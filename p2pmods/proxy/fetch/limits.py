@@ -1,0 +1,74 @@
+"""The timeouts and limits for finding files and for the policy check. Times are in seconds.
+
+`p2pmods.proxy.fetch.sources` explains homes, leases and providers, and `p2pmods.proxy.fetch.upstream_block_check`
+verdicts and probes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchLimits:
+    """How long a search waits for each source. Longer waits save upstream traffic; shorter ones speed up builds."""
+
+    # The timeout for a home's first response is the upstream's usual latency, but at least this.
+    min_home_timeout: float = 0.05
+    # The upper bound of the home timeout. A dead home adds this delay to each metadata file until it is banned.
+    max_home_timeout: float = 0.3
+    # The home timeout when no client is waiting. It is long, so that a busy uplink carries each file only once.
+    prefetch_home_timeout: float = 2.0
+    # The upstream's head start for a metadata file, before providers are asked too.
+    upstream_head_start: float = 10.0
+    # How long a prefix probe waits for peers after the upstream has failed, if another module has the package.
+    redundant_probe_timeout: float = 0.5
+    # The teammates' head start for a private zip that may come over a VPN, before its origin is asked too.
+    vpn_head_start: float = 0.5
+    # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
+    # build fails this much later.
+    peer_download_wait: float = 5.0
+    outage_duration: float = 30.0  # How long the outcome of one search during an outage influences later searches.
+    # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
+    lease_proof_timeout: float = 20.0
+    # How long a file from the bucket waits for its checksum record before the upstream is tried, which needs none.
+    bucket_proof_timeout: float = 5.0
+    # The timeout for checking a version list from peers against checksum records or manifests.
+    version_list_timeout: float = 5.0
+    # How many of the highest versions in a list from peers are checked. Each costs a lookup.
+    max_listed_versions: int = 32
+    # The timeout for finding the age of one version for the cooldown. The checksum database may have to fetch it
+    # first.
+    age_timeout: float = 10.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeltaLimits:
+    """The limits of delta downloads, and the constants with which the node estimates whether one pays."""
+
+    max_ranges: int = 64  # Range requests for the changed files of one zip.
+    # The bounds of the wait for the checksum database if go.sum lacks the hash. Between them, it is the time to gain.
+    hash_timeout: tuple[float, float] = (0.25, 3.0)
+    expected_reuse: float = 0.6  # The share of a zip that is assumed to be unchanged before its directory is known.
+    request_cost: float = 0.003  # The time that a request costs besides its round trip: processing and headers.
+    copy_rate: float = 400e6  # Bytes per second at which a zip is assembled.
+    inflate_rate: float = 250e6  # The stricter inflater takes a second longer if a zip expands by this many bytes.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PolicyLimits:
+    """How long a zip waits for the upstream's verdict, and how many withdrawal reports from peers cause a probe."""
+
+    verdict_wait: float = 2.0  # The time from the start of a probe until the zip is served without a verdict.
+    # The timeout of the probe itself. It is longer than the wait, so that a late refusal still takes effect.
+    probe_timeout: float = 15.0
+    # The number of consecutive waits that must time out before the upstream counts as unresponsive. An upstream that
+    # answers no probes must not delay every zip.
+    max_timeouts: int = 3
+    short_wait: float = 0.1  # How long a zip waits for a verdict while the upstream is unresponsive.
+    # How long the upstream counts as unresponsive, unless it answers a probe sooner.
+    unresponsive_duration: float = 30.0
+    # The rate limit for withdrawal reports from one peer: reports per second, and burst size.
+    report_rate_per_peer: tuple[float, float] = (1 / 10, 20)
+    # The rate limit for withdrawal reports from all peers together: reports per second, and burst size.
+    report_rate: tuple[float, float] = (1.0, 200)

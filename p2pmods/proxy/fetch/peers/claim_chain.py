@@ -1,0 +1,195 @@
+"""Claims a zip in each of the node's swarms in turn, so that all of them together download it only once.
+
+A claim in one swarm either finds the zip on a peer or sends the node to the upstream, usually with the lease. A node
+that is in another swarm too then claims the zip there instead, and keeps the lease, so that the peers in the earlier
+swarm wait for it. Only the claim in the last swarm leads to the upstream. That download is streamed to the peers that
+wait under any of the leases.
+
+All nodes claim in the same order (`teams_first`). A node that holds a lease therefore waits only for fetchers in
+later swarms, and the waits cannot form a cycle. Swarms without peers are skipped, so a chain usually has one claim.
+
+A zip that comes from the peers of a later swarm is passed on only after it has been verified. Otherwise, a stranger
+could get this node banned by its teammates.
+
+A teammate behind a VPN is slower than the upstream, so the chain passes over it at first. If the upstream then fails,
+a second round of claims accepts it.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.base.errors import PeerError, SourceError
+from p2pmods.mesh.directory.keys import key_of_file
+from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, StreamFromFetcher
+from p2pmods.protocol.directory.lease import PROGRESS_TTL
+from p2pmods.protocol.directory.messages import Holding
+from p2pmods.proxy.fetch.peers.client import HeldLease, none_on_internal_error, report_progress
+from p2pmods.sources.upstream.errors import PolicyRefusal
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.mesh.directory.zip_claim import ClaimDriver
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.mesh.transfer.incoming_files import IncomingFile
+    from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+    from p2pmods.proxy.fetch.peers.client import PeerFetcher
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.proxy.ingest.spool import Spool
+
+    # The zip, and the file through which peers read it if this node downloaded it from the upstream under a lease.
+    Obtained = tuple[FetchResult, IncomingFile | None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimChain:
+    """The claims for one zip.
+
+    `download` gets the zip from the upstream, and `upstream_error` returns how that has failed, if it has.
+    `on_peer_source` is called before each download from peers.
+    """
+
+    key: FileKey
+    peers: PeerFetcher
+    nursery: Tasks
+    new_spool: Callable[[], Spool]
+    download: Callable[[Spool, IncomingFile | None], Awaitable[FetchResult]]
+    upstream_error: Callable[[], SourceError | None]
+    on_peer_source: Callable[[], None]
+    _passed_over: set[str] = field(default_factory=set)  # teammates behind a VPN that may have the zip
+
+    async def run(self, meshes: Sequence[Mesh]) -> FetchResult:
+        """Claim the zip in `meshes`, in that order. Raises SourceError if the upstream fails."""
+        try:
+            return await self._run_round([mesh for mesh in meshes if not self._is_behind_vpn(mesh)])
+        except SourceError as error:
+            if not self._passed_over or isinstance(error, PolicyRefusal):
+                raise
+        return await self._run_round([mesh for mesh in meshes if not mesh.policy.is_public])
+
+    async def _run_round(self, meshes: Sequence[Mesh]) -> FetchResult:
+        obtained: Obtained
+        if meshes:
+            obtained = await self.nursery.start(self._claim, meshes, ())
+        else:
+            obtained = await self._download((), ExitStack())
+        return obtained[0]
+
+    def _is_behind_vpn(self, mesh: Mesh) -> bool:
+        """Return whether the chain passes over every linked teammate, so that a claim would only cost time."""
+        linked = mesh.links.linked()
+        return bool(linked) and all(self._passes_over(mesh, node) for node in linked)
+
+    def _passes_over(self, mesh: Mesh, node: str) -> bool:
+        """Return whether to prefer the upstream to `node`, and remember it for the second round."""
+        is_avoided = self.upstream_error() is None and mesh.policy.is_over_vpn(node)
+        if is_avoided:
+            self._passed_over.add(node)
+        return is_avoided
+
+    async def _claim(
+        self, meshes: Sequence[Mesh], earlier: Sequence[HeldLease], *, task_status: trio.TaskStatus[Obtained]
+    ) -> None:
+        """Claim the zip in the first of `meshes` while holding the `earlier` leases, and pass it to `task_status`.
+
+        This runs as a task of its own because a lease outlasts the response to `go`: it is held until the zip is
+        advertised.
+        """
+        mesh, has_failed = meshes[0], self.upstream_error() is not None
+        async with mesh.zip_claims.claim(self.key.module, upstream_failed=has_failed) as claim:
+            with ExitStack() as sharing:
+                result, incoming = await self._try_sources(meshes, claim, earlier, sharing)
+                task_status.started((result, incoming))
+                is_verified = result.proven if incoming is None else await self.peers.wait_verified(result, incoming)
+                holding = Holding(key_of_file(mesh.swarm, self.key), bytes.fromhex(result.sha256), result.size)
+                claim.finished(holding if is_verified else None)
+
+    async def _try_sources(
+        self, meshes: Sequence[Mesh], claim: ClaimDriver, earlier: Sequence[HeldLease], sharing: ExitStack
+    ) -> Obtained:
+        """Try the sources that `claim` chooses until one delivers the zip. `sharing` keeps it readable."""
+        mesh, *later = meshes
+        with ExitStack() as unused:
+            buffer = self.peers.new_buffer(mesh, self.key, self.new_spool())
+            unused.callback(buffer.discard)
+            while True:
+                sharing.close()
+                source, result, incoming = await claim.next_source(), None, None
+                claim.is_passed_on = isinstance(source, GoUpstream) and bool(later)
+                with claim.trying(source):
+                    if isinstance(source, GoUpstream):
+                        own = [] if source.owned_lease is None else [HeldLease(mesh, claim, source.owned_lease)]
+                        result, incoming = await (
+                            self._pass_on(later, earlier, own) if later else self._download([*earlier, *own], sharing)
+                        )
+                    else:
+                        self.on_peer_source()
+                        result = await none_on_internal_error(self._receive(mesh, source, claim, buffer, earlier))
+                        if result is None:
+                            raise PeerError("", "failed to process its response")
+                        unused.pop_all()
+                if result is not None:
+                    return result, incoming
+
+    async def _receive(
+        self,
+        mesh: Mesh,
+        source: FetchFrom | StreamFromFetcher,
+        claim: ClaimDriver,
+        buffer: PieceBuffer,
+        earlier: Sequence[HeldLease],
+    ) -> FetchResult:
+        """Download the zip from the peers in `source` that the chain does not pass over. Raises PeerError."""
+
+        def on_progress() -> None:
+            _keep_peers_waiting(earlier)
+            if any(self._passes_over(mesh, node) for node in _senders(source)):  # Only a link reveals a VPN.
+                attempt.cancel()
+
+        while True:
+            nearby = {node for node in _senders(source) if not self._passes_over(mesh, node)}
+            if not nearby:
+                if isinstance(source, StreamFromFetcher):
+                    claim.abandon()  # A complaint would take the lease from a fetcher that does nothing wrong.
+                raise PeerError("", "it is available only over a VPN")
+            if isinstance(source, FetchFrom):
+                source = replace(source, holders=tuple(item for item in source.holders if item.node in nearby))
+            with trio.CancelScope() as attempt:
+                return await self.peers.receive_zip(mesh, self.key, source, claim, buffer, on_progress)
+
+    async def _pass_on(
+        self, meshes: Sequence[Mesh], earlier: Sequence[HeldLease], own: Sequence[HeldLease]
+    ) -> Obtained:
+        """Claim the zip in the remaining `meshes`. `own` has the lease of the current claim, if it got one."""
+        with ExitStack() as waiting:
+            for held in own:
+                waiting.enter_context(held.mesh.incoming_files.expect(self.key, held.lease.terms.token))
+            _keep_peers_waiting(own)
+            obtained: Obtained = await self.nursery.start(self._claim, meshes, [*earlier, *own])
+            return obtained
+
+    async def _download(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
+        if (error := self.upstream_error()) is not None:
+            raise error
+        spool = self.new_spool()
+        incoming = sharing.enter_context(self.peers.stream_to_peers(self.key, leases, spool))
+        return await self.download(spool, incoming), incoming
+
+
+def _senders(source: FetchFrom | StreamFromFetcher) -> list[str]:
+    return [holder.node for holder in source.holders] if isinstance(source, FetchFrom) else [source.download.fetcher]
+
+
+def _keep_peers_waiting(leases: Sequence[HeldLease]) -> None:
+    """Tell the homes that the zip is on its way, although peers cannot read it yet.
+
+    The report expires, so a stalled peer in a later swarm cannot hold up those who never joined that swarm.
+    """
+    report_progress(leases, 0, 0, PROGRESS_TTL)

@@ -1,0 +1,497 @@
+"""Downloads files from peers: metadata from the version's home, and zips through a claim at the directory.
+
+A peer's data is stored and served only if it matches a record in the checksum database. The peer sends that record
+along, or the node gets it from any source that can reach the database. The one exception is a teammate's file that
+matches the hash in the client's go.sum.
+
+`p2pmods.proxy.fetch.sources` explains homes, claims, leases and neighbors. A *gate* decides how much of a zip peers
+may read before it is verified; see `p2pmods.proxy.ingest.streaming_gate_lookups`.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
+from p2pmods.base.errors import (
+    P2pmodsError,
+    PeerError,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Unavailable,
+)
+from p2pmods.base.util.token_bucket import TokenBucket
+from p2pmods.config.machine_labels import short_id
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.all_meshes import directories, teams_first
+from p2pmods.mesh.transfer.incoming_files import IncomingFile
+from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+from p2pmods.protocol.directory.claimant import FetchFrom
+from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.fetch.peers.by_hash import receive_by_hash
+from p2pmods.proxy.fetch.peers.claimed_versions import select_claimed
+from p2pmods.proxy.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
+from p2pmods.proxy.ingest.spool import MAX_IN_MEMORY, Spool
+from p2pmods.proxy.ingest.streaming_gate_lookups import ProviderRecordRequest, StreamProver
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.mesh.directory.zip_claim import ClaimDriver
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.mesh.transfer.relay import RelayJob
+    from p2pmods.protocol.directory.claimant import OwnedLease, StreamFromFetcher
+    from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+    from p2pmods.protocol.transfer.messages import MetadataBody
+    from p2pmods.proxy.alarms.raising import Alarms
+    from p2pmods.proxy.fetch.limits import SearchLimits
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.proxy.ingest.limits import ProofLimits
+    from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.proxy.ingest.prover import Prover
+    from p2pmods.proxy.ingest.write_behind import WriteBehind
+    from p2pmods.proxy.maintenance.disk_limit import DiskLimiter
+    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.store.store import Store
+    from p2pmods.store.trust.evidence import Source
+
+
+PEERS: Final = "peers"
+MAX_NODES_IN_ERROR: Final = 3  # The maximum number of peers that an error message names.
+QUEUE_REPORT_INTERVAL: Final = 1.0  # Seconds between progress reports for downloads that may be queued.
+
+log = structlog.get_logger()
+
+
+class RelayFetcher:
+    """Downloads files on behalf of peers that cannot reach the provider themselves.
+
+    Peers choose these files, so `peer_sumdb` looks up their records anonymously.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        peer_sumdb: PeerSumdbClient,
+        alarms: Alarms,
+        disk_limiter: DiskLimiter,
+        write_behind: WriteBehind,
+        nursery: Tasks,
+        limits: ProofLimits,
+    ) -> None:
+        self._store = store
+        self._ingester = Ingester(store, peer_sumdb, alarms, write_behind)
+        self._stream_prover = StreamProver(peer_sumdb, nursery, limits=limits)
+        self._disk_limiter = disk_limiter
+        self._write_behind = write_behind
+        self._rate_limit = TokenBucket(*peer_sumdb.limits.relay_rate_limit)
+
+    def serve(self, mesh: Mesh) -> None:
+        """Offer relaying to the peers in `mesh`."""
+        mesh.relay.download = partial(self._relay, mesh)
+        mesh.relay.download_by_hash = partial(self._relay_by_hash, mesh)
+
+    async def _relay_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+        """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
+        if self._store.marks(key):
+            return
+        if self._disk_limiter.full_reason() is not None or not self._rate_limit.has_token(now=trio.current_time()):
+            return
+        accept = partial(self._ingest_pinned, key, h1)
+        if await receive_by_hash(self._ingester, mesh, key, h1, accept, allow_relay=False) is not None:
+            self._rate_limit.take(now=trio.current_time())
+
+    async def _ingest_pinned(self, key: FileKey, h1: str, spool: Spool, source: Source) -> FetchResult:
+        result = await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+        self._store.pinned.mark_expendable(key, h1)
+        return result
+
+    async def _relay(self, mesh: Mesh, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
+        """Download a zip and stream it to the requesting peer. Raises PeerError, SourceError and StoreError."""
+        if self._store.marks(key):  # The zip would be streamed before the store could refuse it.
+            raise PeerError(mesh.node_id, "this node does not serve that version")
+        if self._disk_limiter.full_reason() is not None or not self._rate_limit.take(now=trio.current_time()):
+            raise PeerError(mesh.node_id, "this node has reached its limit for relayed downloads")
+        await self._disk_limiter.evict_peer_only()
+        is_new = not self._store.indexed_copies(key)
+        sink = Spool(self._store.temp)
+        with self._stream_prover.gate_for_peers(mesh, key) as gate:
+            incoming = IncomingFile(sink, gate)
+            try:
+                with mesh.incoming_files.share(key, job.token, incoming):
+                    job.started.set()
+                    node = await mesh.receiver.download_whole(key, source, incoming)
+                    incoming.finish()
+                    content, at = sink.content(), time.time()
+                    await ingest_peer_zip(self._ingester, mesh.bans, key, content, provider=node, culprit=node, at=at)
+                if is_new:
+                    self._write_behind.after_commit(key, partial(self._disk_limiter.mark_peer_only, key))
+            except BaseException:
+                sink.discard()
+                raise
+
+
+class PeerFetcher:
+    """Downloads files and version lists from the peers in the node's swarms.
+
+    `meshes` is a function because a mesh is replaced after an internal error or a change of the node key.
+    """
+
+    def __init__(
+        self,
+        ingester: Ingester,
+        sumdb: SumdbClient,
+        prover: Prover,
+        stream_prover: StreamProver,
+        meshes: Callable[[], Sequence[Mesh]],
+        *,
+        clock: Callable[[], float],
+        limits: SearchLimits,
+    ) -> None:
+        self._limits = limits
+        self._meshes = meshes
+        self._ingester = ingester
+        self._sumdb = sumdb
+        self._prover = prover
+        self._clock = clock
+        self._stream_prover = stream_prover
+        self._leased: set[IncomingFile] = set()  # The downloads from the upstream that peers may be waiting for.
+        self._next_queue_report = -math.inf
+        self.awaited_downloads = 0  # The number of peers' downloads from the upstream that this node is waiting for.
+
+    def meshes(self) -> list[Mesh]:
+        """Return all meshes with the public one last, so that teammates are asked before public peers."""
+        return teams_first(self._meshes())
+
+    def directories(self, path: str) -> list[Mesh]:
+        """Return the meshes that have peers and whose directory may see this module path, teams first."""
+        return directories(self._meshes(), path)
+
+    async def wait_warmed_up(self) -> None:
+        """Wait until a node that has just started has had time to discover its peers."""
+        for mesh in self._meshes():
+            await mesh.zip_claims.wait_warmed_up()
+
+    async def may_ask_by_hash(self, path: str) -> bool:
+        """Return whether any swarm has a peer that may see this module path.
+
+        A node that has just started first waits to discover its peers.
+        """
+        await self.wait_warmed_up()
+        return any(_may_ask(mesh, path) for mesh in self.meshes())
+
+    def has_only_public_peers(self, key: FileKey) -> bool:
+        """Return whether the node is in no team, but has public peers that may see the module path of `key`."""
+        meshes = self.meshes()
+        return all(mesh.policy.is_public for mesh in meshes) and any(
+            _may_ask(mesh, key.module.path) for mesh in meshes
+        )
+
+    def has_private_peers(self, key: FileKey) -> bool:
+        """Return whether there is a teammate that may be asked for `key`."""
+        return any(not mesh.policy.is_public and _may_ask(mesh, key.module.path) for mesh in self.meshes())
+
+    def explain_miss(self, key: FileKey) -> SourceError:
+        """Return the "peers" line of the error for `key`: which peers are online, and which one had the file last."""
+        asked = [mesh for mesh in self.meshes() if mesh.policy.may_ask(key.module.path)]
+        if not asked:
+            reason = "the module is private" if self._meshes() else "this node is in no swarm"
+            return Unavailable(PEERS, f"skipped because {reason}")
+        kind = FileKind.MOD if key.kind is FileKind.INFO else key.kind
+        sightings = filter(None, (mesh.lookups.last_seen.last(FileKey(key.module, kind)) for mesh in asked))
+        seen = max(sightings, key=lambda sighting: sighting.at, default=None)
+        known = sorted({node for mesh in asked for node in mesh.lookups.online})
+        names = asked[0].context.names.display_names([*known, *([seen.node] if seen else [])])
+        shown = [names.get(node, short_id(node)) for node in known[:MAX_NODES_IN_ERROR]] + [
+            f"and {len(known) - MAX_NODES_IN_ERROR} more"
+        ] * (len(known) > MAX_NODES_IN_ERROR)
+        summary = f"not available from {', '.join(shown)}" if known else "none online"
+        if seen is None:
+            return Unavailable(PEERS, summary)
+        at = time.strftime("%Y-%m-%d %H:%M", time.localtime(seen.at))
+        return Unavailable(PEERS, f"{summary} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
+
+    async def metadata(self, key: FileKey, upstream_latency: float) -> FetchResult | None:
+        """Request an `.info` or `.mod` file from the version's home.
+
+        Only the home in the last swarm is asked, because a home that lacks the file downloads it. In the earlier
+        swarms, the node looks for a peer that already has the file.
+
+        Returns None if the caller should try the upstream. `upstream_latency` is the number of seconds that this
+        node's upstream usually takes for such a file.
+        """
+        timeout = (
+            min(max(self._limits.min_home_timeout, upstream_latency), self._limits.max_home_timeout)
+            if has_waiting_client()
+            else self._limits.prefetch_home_timeout
+        )
+        meshes = self.directories(key.module.path)
+        for mesh in meshes:
+            if mesh is meshes[-1]:
+                found = await mesh.lookups.metadata(key, timeout)
+            else:
+                found = await mesh.lookups.metadata_from_provider(key, min(timeout, self._limits.max_home_timeout))
+            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                return result
+        return None
+
+    async def metadata_from_provider(self, key: FileKey) -> FetchResult | None:
+        """Request an `.info` or `.mod` file from a peer that already has it, without causing a download."""
+        for mesh in self.directories(key.module.path):
+            found = await mesh.lookups.metadata_from_provider(key, self._limits.max_home_timeout)
+            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                return result
+        return None
+
+    def ban(self, node: str, reason: str) -> None:
+        """Log a peer that sent wrong data, and ban it in every swarm."""
+        log.info("rejected a file from a peer", peer=node, reason=reason)
+        for mesh in self._meshes():
+            mesh.bans.ban(node)
+
+    async def metadata_from_any_peer(self, key: FileKey) -> FetchResult:
+        """Request an `.info` or `.mod` file from any peer that has it or can fetch it. Raises SourceError.
+
+        A build does not download `.info` files, so peers may have only the `.mod`. This then caches that instead, and
+        the caller can synthesize the `.info`.
+        """
+        for mesh in self.directories(key.module.path):
+            found = await mesh.lookups.metadata_from_anyone(key)
+            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                return result
+        if key.kind is FileKind.INFO:
+            mod = FileKey(key.module, FileKind.MOD)
+            if any([await mesh.lookups.locate(mod) for mesh in self.directories(key.module.path)]):
+                await self.metadata_from_any_peer(mod)
+        raise Unavailable(PEERS, "no reachable peer has a verified copy")
+
+    async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> FetchResult | None:
+        """Request the `.mod` file or zip with the go.sum hash `h1` from neighbors in all swarms, or return None.
+
+        With `is_offline`, a teammate's file is accepted without looking up its checksum record. Public peers are
+        asked only if a checksum record, which they may supply, has the same hash, because anybody can write a go.sum.
+        """
+        if any(expected.h1 != h1 for expected in self._prover.cached_hashes(key)):
+            return None
+        asked: list[Mesh] = []
+        # Read the list again each time: if a team is rotating its secret, a new mesh exists by the time the old one
+        # fails.
+        while (mesh := next((other for other in self.meshes() if other not in asked), None)) is not None:
+            asked.append(mesh)
+            if not _may_ask(mesh, key.module.path):
+                continue
+            accept = partial(self._ingest_by_hash, key, h1, is_offline)
+            if mesh.policy.is_public:
+                if h1 not in [expected.h1 for expected in await self._prover.expected_hashes(key, is_required=True)]:
+                    continue
+                accept = partial(self._ingest_proven, key)
+            found = await receive_by_hash(self._ingester, mesh, key, h1, accept)
+            if found is not None:
+                return found
+        return None
+
+    async def _ingest_by_hash(
+        self, key: FileKey, h1: str, is_offline: bool, spool: Spool, source: Source
+    ) -> FetchResult:
+        if not self._prover.cached_hashes(key) and (is_offline or not await self._prover.expected_hashes(key)):
+            return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+        return await self._ingest_proven(key, spool, source)
+
+    async def _ingest_proven(self, key: FileKey, spool: Spool, source: Source) -> FetchResult:
+        if key.kind is FileKind.ZIP:
+            return await self._ingester.ingest_zip(key, spool.content(), source)
+        result = await self._ingester.ingest_metadata(key, spool.read(0, spool.size), source)
+        spool.discard()
+        return result
+
+    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str]:
+        """Return the versions of a module that are in the checksum database and whose `kind` of file peers have.
+
+        See `select_claimed` for `query`.
+        """
+        await self.wait_warmed_up()
+        meshes = self.directories(path)
+        claimed = [version for mesh in meshes for version in await mesh.version_lists.ask(path)]
+        listed = select_claimed(path, claimed, query, self._limits.max_listed_versions)
+        if kind is not listed_kind(path):
+            keys = [FileKey(module, kind) for module in listed]
+            listed = list({key.module for mesh in meshes for key in await mesh.lookups.locate_all(keys)})
+        proven: list[str] = []
+
+        async def prove(module: ModuleVersion) -> None:
+            with suppress(SourceError, SumdbError, StoreError):
+                proof = await self._prover.start(module).wait()
+                if proof.zip_h1 is not None and proof.mod_h1 is not None:
+                    proven.append(module.version)
+
+        with trio.move_on_after(self._limits.version_list_timeout):
+            async with trio.open_nursery() as nursery:
+                for module in listed:
+                    nursery.start_soon(prove, module)
+        return proven
+
+    async def _ingest_metadata(self, mesh: Mesh, key: FileKey, node: str, body: MetadataBody) -> FetchResult | None:
+        try:
+            return await ingest_peer_metadata(
+                self._ingester, self._sumdb, mesh.bans, key, node, body, at=self._clock()
+            )
+        except PeerError:
+            mesh.lookups.forget_response(key.module)
+            return None
+
+    def new_buffer(self, mesh: Mesh, key: FileKey, spool: Spool) -> PieceBuffer:
+        """Return a buffer for `receive_zip`. If a source fails, `spool` keeps its pieces for the next attempt."""
+        return PieceBuffer(spool, self._stream_prover.new_gate(mesh, key))
+
+    async def receive_zip(
+        self,
+        mesh: Mesh,
+        key: FileKey,
+        source: FetchFrom | StreamFromFetcher,
+        claim: ClaimDriver,
+        buffer: PieceBuffer,
+        on_progress: Callable[[], None],
+    ) -> FetchResult:
+        """Download a zip from peers and verify it. On success, `buffer` is consumed. Raises PeerError."""
+        receiving = mesh.receiver
+        provider = source.holders[0].node if isinstance(source, FetchFrom) else source.download.fetcher
+        record = ProviderRecordRequest(self._sumdb, mesh, key.module, provider)
+
+        def received(count: int) -> None:
+            record.on_transfer_started()
+            claim.received(count)
+            on_progress()
+
+        is_from_fetcher = not isinstance(source, FetchFrom)
+        self.awaited_downloads += is_from_fetcher
+        try:
+            with self._stream_prover.gate_for_peers(mesh, key, record) as buffer.gate:
+                if isinstance(source, FetchFrom):
+                    mesh.learn_records(source.records)
+                    mesh.lookups.last_seen.record(key, source.holders)
+                    holders = [holder for holder in source.holders if not mesh.bans.is_banned(holder.node)]
+                    # Prefer nearby peers, to save bandwidth between sites.
+                    holders.sort(key=lambda holder: not mesh.is_on_local_subnet(holder.node))
+                    providers = await receiving.from_holders(key, holders, buffer, received)
+                else:
+                    mesh.learn_records([source.record] if source.record is not None else [])
+                    providers = await receiving.from_fetcher(key, source.download, buffer, received)
+                claim.complete()
+                await record.wait()
+                return await self._ingest_zip(mesh, key, buffer, providers)
+        except StoreError as error:
+            raise PeerError("", f"cannot store the download: {error}") from error
+        finally:
+            self.awaited_downloads -= is_from_fetcher
+            record.on_transfer_started()
+
+    async def _ingest_zip(self, mesh: Mesh, key: FileKey, buffer: PieceBuffer, providers: list[str]) -> FetchResult:
+        """Verify and store a downloaded zip. Raises PeerError.
+
+        On a mismatch, the first of several providers is banned. If it were the last, a peer could get another one
+        banned by sending bad data and then disconnecting.
+        """
+        content, at = buffer.storage.content(), self._clock()
+        try:
+            return await ingest_peer_zip(
+                self._ingester, mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
+            )
+        except PeerError:
+            buffer.restart()
+            raise
+        except SourceError as error:
+            raise PeerError(providers[0], error.reason) from error
+
+    @contextmanager
+    def stream_to_peers(
+        self, key: FileKey, leases: Sequence[HeldLease], spool: Spool
+    ) -> Iterator[IncomingFile | None]:
+        """Let peers stream a zip while this node downloads it from the upstream, until the block exits.
+
+        The block must write the zip to the IncomingFile, which passes it on to `spool`. Peers can read as much as its
+        gate allows, which is that of the last and least trusted swarm. Yields None if the node has no lease.
+        """
+        if not leases:
+            yield None
+            return
+        gate = self._stream_prover.gate_for_upstream(leases[-1].mesh, key)
+        incoming = IncomingFile(spool, gate, partial(self._report_progress, leases))
+        self._leased.add(incoming)
+        report_progress(leases, 0, 0, 0.0)
+        try:
+            with ExitStack() as shared:
+                for held in leases:
+                    held.claim.release_if_gate_closes(held.lease, gate)
+                    shared.enter_context(held.mesh.incoming_files.share(key, held.lease.terms.token, incoming))
+                yield incoming
+        finally:
+            self._leased.remove(incoming)
+            if not gate.is_open or not gate.is_hashed:
+                gate.close("the download failed or could not be verified")
+
+    def _report_progress(self, leases: Sequence[HeldLease], size: int, visible_size: int, pause: float) -> None:
+        """Report a download's progress, which also counts for the downloads that may be waiting for its connections.
+
+        Peers get no bytes from a node that is busy with deltas, so they would otherwise take over its other leases.
+        """
+        report_progress(leases, size, visible_size, pause)
+        if size and (now := trio.current_time()) >= self._next_queue_report:
+            self._next_queue_report = now + QUEUE_REPORT_INTERVAL
+            for incoming in self._leased:
+                incoming.on_other_progress()
+
+    async def wait_verified(self, result: FetchResult, incoming: IncomingFile) -> bool:
+        """Wait until a zip that was downloaded under a lease is verified, and return whether that succeeded.
+
+        Verification of a small zip waits for the current burst of downloads to end. That of a large zip does not,
+        because until it is verified, peers can get it only under the lease.
+        """
+        gate = incoming.gate
+        gate.set_computed_hash(result.h1)
+        if result.size <= MAX_IN_MEMORY:
+            await self._prover.wait_idle()
+        with trio.move_on_after(self._limits.lease_proof_timeout):
+            gate.note_waiter()
+            return await gate.wait_decided()
+        return False
+
+
+@dataclass(frozen=True, slots=True)
+class HeldLease:
+    """A lease that `claim` has obtained in `mesh`."""
+
+    mesh: Mesh
+    claim: ClaimDriver
+    lease: OwnedLease
+
+
+def report_progress(leases: Sequence[HeldLease], size: int, visible_size: int, pause: float) -> None:
+    """Report the progress of a download under all of its leases. See `ClaimDriver.progress`."""
+    for held in leases:
+        held.claim.progress(size, visible_size, pause)
+
+
+def _may_ask(mesh: Mesh, path: str) -> bool:
+    return not mesh.lookups.is_alone and mesh.policy.may_ask(path)
+
+
+async def none_on_internal_error(call: Awaitable[FetchResult | None]) -> FetchResult | None:
+    """Await a fetch from peers; log an unexpected exception and return None.
+
+    A peer's input may trigger a bug here, and that must not fail the build: the caller tries the next source.
+    P2pmodsError propagates.
+    """
+    with error_boundary("a download from peers", expected=P2pmodsError):
+        return await call
+    return None

@@ -1,0 +1,169 @@
+"""Downloads private modules from the members of the team that shares their paths.
+
+Private modules are not in the checksum database. A file is accepted if it matches the hash in the client's go.sum or,
+without one, the manifests that teammates have signed.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.base.errors import MalformedData, Refused, SourceError, Unavailable
+from p2pmods.go.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.proxy.fetch.peers.by_hash import receive_by_hash
+from p2pmods.proxy.fetch.peers.claimed_versions import select_claimed
+from p2pmods.proxy.ingest.fetch_result import synthesized_info
+from p2pmods.store.trust.evidence import Source, SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.proxy.fetch.limits import SearchLimits
+    from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.proxy.ingest.ingester import Ingester
+    from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
+    from p2pmods.proxy.ingest.spool import Spool
+
+
+class PrivateModuleFetcher:
+    """Downloads private modules and their version lists from teammates."""
+
+    def __init__(
+        self,
+        ingester: Ingester,
+        manifests: ManifestVerifier,
+        meshes: Callable[[], Sequence[Mesh]],
+        limits: SearchLimits,
+    ) -> None:
+        self._limits = limits
+        self._ingester = ingester
+        self._manifests = manifests
+        self._meshes = meshes
+
+    def mesh_for(self, path: str) -> Mesh | None:
+        """Return the mesh of the team that shares this private module path, or None."""
+        return next((mesh for mesh in self._meshes() if mesh.policy.is_team_module(path)), None)
+
+    async def fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:
+        """Return the file from a member of `mesh`, or None if no member delivers it.
+
+        `h1` is the hash in the client's go.sum, if that is known. Raises Refused if the manifests rule the file out.
+        """
+        asked = [mesh]
+        while (found := await self._fetch(asked[-1], key, h1)) is None:
+            # A team that is rotating its secret has two meshes for a while, and members leave the old one gradually.
+            others = (
+                candidate
+                for candidate in self._meshes()
+                if candidate not in asked and candidate.policy.is_team_module(key.module.path)
+            )
+            if (other := next(others, None)) is None:
+                break
+            asked.append(other)
+        return found
+
+    async def copy(self, mesh: Mesh, key: FileKey, h1: str, max_size: float = math.inf) -> bool:
+        """Store a file that no build has requested under its hash, with its manifest. Return whether it arrived."""
+
+        async def accept(spool: Spool, source: Source) -> FetchResult:
+            if spool.size > max_size:
+                raise Unavailable(source.id, "the file is larger than announced")
+            return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+
+        if is_found := await receive_by_hash(self._ingester, mesh, key, h1, accept) is not None:
+            await self._manifests.keep_for_copy(mesh, key, h1)
+        return is_found
+
+    async def record_use_of_copy(self, key: FileKey, h1: str) -> None:
+        """Record that a build whose go.sum lists `h1` has received a file that was stored under that hash."""
+        await self._manifests.accept_copy(key, h1)
+
+    async def fetch_copy(self, mesh: Mesh, key: FileKey, local: LocalByHash) -> FetchResult | None:
+        """Return the file whose hash a copy's manifest lists, from this machine or a teammate. Raises Refused."""
+        signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
+        if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
+            return None
+        if key.kind is FileKind.INFO:
+            return synthesized_info(key)
+
+        async def accept(spool: Spool, source: Source) -> FetchResult:
+            return await self._ingester.ingest_signed(key, spool.content(), source, signed)
+
+        found = await local.promote_pinned(key, signed) or await receive_by_hash(
+            self._ingester, mesh, key, signed.h1, accept
+        )
+        if found is not None:
+            await self._manifests.record_from_teammate(key, signed.h1)
+        return found
+
+    async def _fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:
+        await mesh.zip_claims.wait_warmed_up()  # a node that has just started must discover its teammates first
+        if key.kind is FileKind.INFO:
+            return await self._fetch_info(mesh, key)
+        expected = None
+        try:
+            expected = await self._manifests.expected_hash(mesh, key)
+        except Refused:
+            if h1 is None:
+                raise
+        signed = expected if expected is not None and h1 in (None, expected.h1) else None
+        wanted = h1 if signed is None else signed.h1
+
+        async def accept(spool: Spool, source: Source) -> FetchResult:
+            if signed is None:
+                return await self._ingester.ingest_pinned(key, spool.content(), source, wanted)
+            return await self._ingester.ingest_signed(key, spool.content(), source, signed)
+
+        found = None if wanted is None else await receive_by_hash(self._ingester, mesh, key, wanted, accept)
+        if found is not None and signed is not None:
+            await self._manifests.record_from_teammate(key, signed.h1)
+        return found
+
+    def record_origin_download(self, key: FileKey) -> None:
+        """Record that a file of a shared module was downloaded from its origin, because no teammate had it."""
+        if key.kind is not FileKind.INFO:
+            self._manifests.start_signing(key.module)
+
+    async def _fetch_info(self, mesh: Mesh, key: FileKey) -> FetchResult | None:
+        mod = FileKey(key.module, FileKind.MOD)
+        if (expected := await self._manifests.expected_hash(mesh, mod)) is None:
+            return None
+        node, data = await self._manifests.info(mesh, key.module)
+        try:
+            body = format_info(version_and_time(parse_info(data)))
+            result = await self._ingester.ingest_metadata(key, body, Source(SourceKind.PEER, node, time.time()))
+        except (MalformedData, SourceError):
+            return None
+        await self._manifests.record_from_teammate(mod, expected.h1)
+        return result
+
+    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str] | None:
+        """Return the versions that teammates have and whose `kind` of file is signed, or None if no team shares them.
+
+        Copies count, and this accepts no manifest. See `select_claimed` for `query`.
+        """
+        mesh = self.mesh_for(path)
+        if mesh is None:
+            return None
+        await mesh.zip_claims.wait_warmed_up()
+        listed = select_claimed(path, await mesh.version_lists.ask(path), query, self._limits.max_listed_versions)
+        signed: list[str] = []
+
+        async def check_signed(key: FileKey) -> None:
+            with suppress(Refused):
+                if await self._manifests.expected_hash(mesh, key, is_requested=False, with_copies=True) is not None:
+                    signed.append(key.module.version)
+
+        with trio.move_on_after(self._limits.version_list_timeout):
+            async with trio.open_nursery() as nursery:
+                for module in listed:
+                    nursery.start_soon(check_signed, FileKey(module, kind))
+        return signed

@@ -1,0 +1,517 @@
+"""The sources of a file that is not in the store, as methods of `Search`. `fetcher.py` defines their order.
+
+These terms come from `p2pmods.protocol.directory`, the swarm's distributed index of who has which file:
+
+- A version's *home* is one of the three nodes that index that version.
+- A *claim* is this node's request to a home for a zip, and the attempts that follow until the zip has arrived.
+- A *lease* is the right, granted by a home, to download a zip from the upstream on behalf of the whole swarm.
+- A *provider* is a peer that has the file.
+- *Neighbors* are the few peers that this node asks directly, without the index.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.concurrency.request_context import is_command_offline
+from p2pmods.base.concurrency.singleflight import SharedWork
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client
+from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
+from p2pmods.base.util.moving_average import MovingAverage
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo
+from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
+from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
+from p2pmods.proxy.fetch.peers.client import none_on_internal_error
+from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
+from p2pmods.proxy.ingest.spool import Spool
+from p2pmods.sources.upstream.errors import PolicyRefusal, Unresponsive
+from p2pmods.sources.upstream.prefix_search import is_redundant_probe
+from p2pmods.sources.upstream.proxy.client_env import client_env_for
+from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
+from p2pmods.store.trust.evidence import Source, SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Hashable
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.mesh.transfer.incoming_files import IncomingFile
+    from p2pmods.proxy.fetch.bucket_modules import BucketModules
+    from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
+    from p2pmods.proxy.fetch.delta import Deltas
+    from p2pmods.proxy.fetch.limits import SearchLimits
+    from p2pmods.proxy.fetch.peers.client import PeerFetcher
+    from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
+    from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+    from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.proxy.ingest.ingester import Ingester
+    from p2pmods.proxy.ingest.prover import Prover
+    from p2pmods.proxy.ingest.write_behind import WriteBehind
+    from p2pmods.sources.upstream.goproxy_list import Upstream
+    from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.store.store import Store
+
+MODULE_CACHE: Final = "module cache"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Peers:
+    """The sources that are other nodes."""
+
+    fetcher: PeerFetcher
+    private_modules: PrivateModuleFetcher
+    metadata_cache: PeerMetadataCache
+
+
+@dataclass(slots=True, kw_only=True)
+class Sources:
+    """The places from which a node gets files, and the state that all of its searches share."""
+
+    store: Store
+    module_cache: ModuleCache | None
+    upstream: Upstream
+    peers: Peers | None  # None if the settings turn off all meshes
+    bucket: BucketModules | None = None
+    private_bucket: BucketPrivateModules | None = None  # None without `bucket_private`
+    deltas: Deltas | None = None  # None without `delta_downloads`
+    prover: Prover
+    ingester: Ingester
+    write_behind: WriteBehind
+    policy_check: PolicyCheck
+    nursery: Tasks
+    limits: SearchLimits
+
+    local_by_hash: LocalByHash = field(init=False)
+    # How long the upstream takes to send an `.info` or `.mod` file.
+    metadata_latency: MovingAverage = field(init=False, default_factory=lambda: MovingAverage(time.monotonic))
+    # The result of the leading search for each file, which other searches wait for. See `Search.running_search`.
+    searches: dict[Hashable, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
+    # The results of the searches that have reached the upstream.
+    downloads: dict[FileKey, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
+    # When a neighbor last supplied a file by its hash, on the trio clock.
+    last_neighbor_delivery: float = field(init=False, default=-math.inf)
+    # When a wait for a peer's download last timed out, on the trio clock.
+    last_wait_timeout: float = field(init=False, default=-math.inf)
+
+    def __post_init__(self) -> None:
+        self.local_by_hash = LocalByHash(
+            self.store, self.module_cache, self.upstream, self.ingester, self.prover, self.get_uncommitted
+        )
+
+    def get_uncommitted(self, key: FileKey) -> FetchResult | None:
+        """Return a checked file that is not in the store: it is queued for writing or was fetched for peers."""
+        if self.store.marks(key):
+            return None
+        return self.write_behind.get(key) or (None if self.peers is None else self.peers.metadata_cache.get(key))
+
+
+class Search:
+    """One search for one file, with a method for each source.
+
+    Each of these methods returns the checked file, returns None if its source has nothing to offer, or raises
+    SourceError. `h1` is the hash in the client's go.sum, if that is known. `can_synthesize` reports whether this
+    machine has enough of the version to make its `.info` file.
+    """
+
+    def __init__(
+        self,
+        sources: Sources,
+        key: FileKey,
+        h1: str | None,
+        can_synthesize: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
+        self.limits = sources.limits
+        self._can_synthesize = can_synthesize
+        self._is_redundant = False
+        self._sources = sources
+        self._key = key
+        self._h1 = h1
+        self._is_zip = key.kind is FileKind.ZIP
+        self._shared_key = key, client_env_for(key.module.path), is_command_offline()
+        self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
+        self._has_asked_neighbors = False
+        self._refusal: Refused | None = None  # why the teammates' copy was refused
+        self._upstream_error: SourceError | None = None  # how the upstream failed, once it has been tried
+        self.bucket_error: SourceError | None = None  # how the bucket failed, once it has been tried
+
+    # Sources on this machine
+
+    async def pinned(self) -> FetchResult | None:
+        """Return a file that was stored only because it matched a go.sum, if the client expects that hash."""
+        sources, key, h1 = self._sources, self._key, self._h1
+        found = None if h1 is None else await sources.local_by_hash.find_pinned(key, h1)
+        if found is not None and h1 is not None and sources.peers is not None and has_waiting_client():
+            await sources.peers.private_modules.record_use_of_copy(key, h1)
+        return found
+
+    async def awaiting_proof(self) -> FetchResult | None:
+        """Return a file from the bucket whose lookup was deferred, if the client expects its hash."""
+        bucket = self._sources.bucket
+        return None if bucket is None or self._h1 is None else bucket.deferred.get(self._key, self._h1)
+
+    async def module_cache(self) -> FetchResult | None:
+        """Return the file from Go's module cache, after verifying it."""
+        sources, key = self._sources, self._key
+        if sources.module_cache is None:
+            return None
+        with error_boundary("a read from Go's module cache", expected=P2pmodsError, file=str(key)):
+            if (path := sources.module_cache.find(key)) is None:
+                raise NotInModuleCache(MODULE_CACHE, "not cached")
+            source = Source(SourceKind.MODULE_CACHE, str(sources.module_cache.directory), time.time())
+            try:
+                return await sources.ingester.ingest_from_module_cache(key, path, source)
+            except Refused:
+                if self._h1 is None or (found := await sources.local_by_hash.find(key, self._h1)) is None:
+                    raise
+                # It differs from the content that was accepted first, so it is only for this command.
+                return replace(found, cacheable=False)
+        return None
+
+    async def metadata_cache(self) -> FetchResult | None:
+        """Return metadata that this node has downloaded for a peer, and add it to the store.
+
+        A prefetch also waits for such a download that is still in flight.
+        """
+        if self._sources.peers is None:
+            return None
+        cache = self._sources.peers.metadata_cache
+        if not has_waiting_client():
+            await cache.wait_for(self._key)
+        if (found := cache.find(self._key)) is not None:
+            with suppress(SourceError):
+                return replace(
+                    await self._sources.ingester.ingest_metadata(self._key, *found), source=SourceKind.STORE
+                )
+        return None
+
+    # Sources of a private module that a team shares
+
+    def teammates_head_start(self) -> float:
+        """Return how long `teammates` runs alone. A build does not wait for a VPN if the origin is faster."""
+        assert self._sources.peers is not None
+        mesh = self._sources.peers.private_modules.mesh_for(self._key.module.path)
+        may_be_slow = self._is_zip and mesh is not None and any(map(mesh.policy.is_over_vpn, mesh.links.linked()))
+        return self.limits.vpn_head_start if may_be_slow and has_waiting_client() else math.inf
+
+    async def teammates(self) -> FetchResult | None:
+        """Return the file from a teammate, identified by its go.sum hash or by a signed manifest."""
+        assert self._sources.peers is not None
+        private_modules, key, h1 = self._sources.peers.private_modules, self._key, self._h1
+        if (mesh := private_modules.mesh_for(key.module.path)) is None:
+            return None
+        self._sources.policy_check.start(key)
+        try:
+            found = await private_modules.fetch(mesh, key, h1)
+            if found is None and key.kind is FileKind.INFO and h1 is not None:
+                # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, synthesize
+                # the `.info` file, so that `go` does not wait for a Git host that may be down.
+                mod = FileKey(key.module, FileKind.MOD)
+                has_mod = self._sources.store.pinned.has(mod, h1) or await private_modules.fetch(mesh, mod, h1)
+                found = synthesized_info(key) if has_mod else None
+        except Refused as error:
+            found, self._refusal = None, error
+            if self._upstream_error is not None:  # `origin` ran in parallel, and failed too early to report it.
+                raise
+        return found
+
+    async def origin(self) -> FetchResult:
+        """Download the file from the module's origin, which is usually its Git host."""
+        assert self._sources.peers is not None
+        try:
+            result = await self._download(self._h1)
+        except SourceError as error:
+            if self._refusal is not None:
+                raise self._refusal from error
+            raise
+        self._sources.peers.private_modules.record_origin_download(self._key)
+        return result
+
+    async def team_copies(self) -> FetchResult | None:
+        """Return the file from a copy whose signer is offline, for a client without a go.sum hash."""
+        assert self._sources.peers is not None
+        private_modules = self._sources.peers.private_modules
+        mesh = private_modules.mesh_for(self._key.module.path)
+        if mesh is not None and self._h1 is None and self._refusal is None and has_waiting_client():
+            with suppress(Refused):
+                return await private_modules.fetch_copy(mesh, self._key, self._sources.local_by_hash)
+        return None
+
+    # Sources of any other module
+
+    async def neighbors_during_outage(self) -> FetchResult | None:
+        """Try `neighbors` first if the upstream is unreachable, or if a neighbor has just had to stand in for it."""
+        is_outage = (
+            self._sources.upstream.is_offline
+            or trio.current_time() < self._sources.last_neighbor_delivery + self.limits.outage_duration
+        )
+        return await self.neighbors() if is_outage else None
+
+    async def neighbors(self) -> FetchResult | None:
+        """Request the file from neighbors by its go.sum hash. They are asked at most once per search.
+
+        An `.info` file has no hash, so it is synthesized from the version.
+        """
+        sources, key = self._sources, self._key
+        if self._h1 is None or sources.peers is None or self._has_asked_neighbors:
+            return None
+        self._has_asked_neighbors = True
+        if not await sources.peers.fetcher.may_ask_by_hash(key.module.path):
+            return None
+        if key.kind is FileKind.INFO:
+            return synthesized_info(key)
+        is_offline = sources.upstream.is_offline
+        if not is_offline:
+            sources.prover.on_fetch_started(key)
+        sources.policy_check.start(key)
+        found = await none_on_internal_error(sources.peers.fetcher.by_hash(key, self._h1, is_offline=is_offline))
+        if found is not None:
+            sources.last_neighbor_delivery = trio.current_time()
+        return found
+
+    async def running_search(self) -> FetchResult | None:
+        """Wait for a search for the same file that another client has started, for example one without a go.sum.
+
+        If that search fails, or finds a file that is valid only for its own client, this search continues.
+        """
+        searches = self._sources.searches
+        while (other := searches.setdefault(self._shared_key, self._result)) is not self._result:
+            if (found := await other.wait()) is not None and found.cacheable:
+                return found
+        return None
+
+    def finish(self, found: FetchResult | None) -> None:
+        """Pass the result to the searches that wait for this one."""
+        if self._sources.searches.get(self._shared_key) is self._result:
+            del self._sources.searches[self._shared_key]
+        if self._sources.downloads.get(self._key) is self._result:
+            del self._sources.downloads[self._key]
+        self._result.resolve(found)
+
+    async def providers_before_bucket(self) -> FetchResult | None:
+        """Request metadata from a peer that has it. A home that lacks it would download it from the upstream."""
+        bucket, peers = self._public_bucket(), self._sources.peers
+        if self._is_zip or bucket is None or peers is None or not bucket.is_promising(self._key.module):
+            return None
+        await peers.fetcher.wait_warmed_up()
+        return await none_on_internal_error(peers.fetcher.metadata_from_provider(self._key))
+
+    async def bucket_metadata(self) -> FetchResult | None:
+        """Download an `.info` or `.mod` file from the bucket."""
+        return None if self._is_zip else await self.bucket()
+
+    async def bucket(self, spool: Spool | None = None, incoming: IncomingFile | None = None) -> FetchResult | None:
+        """Download the file from the bucket, unless that has already failed in this search, or the bucket is slow."""
+        return None if self.bucket_error else await self._from_bucket(spool, incoming, is_last_resort=False)
+
+    async def bucket_as_last_resort(self) -> FetchResult | None:
+        """Wait for a bucket that was too slow or skipped, because no other source has the file.
+
+        An `.info` file that the upstream does not know is no reason to wait: `go` probes for many of those.
+        """
+        is_not_found = isinstance(self._upstream_error, NotFound) and not self._sources.upstream.is_offline
+        is_probe = is_not_found and self._key.kind is FileKind.INFO
+        found = None
+        if isinstance(self.bucket_error, Unavailable) and not is_probe:
+            found = await self._from_bucket(None, None, is_last_resort=True)
+        return synthesized_info(self._key) if isinstance(self.bucket_error, PlaceholderInfo) else found
+
+    async def home(self) -> FetchResult | None:
+        """Ask the version's home in each swarm, teams first.
+
+        For metadata, the home sends the file. For a zip, it names peers that have it, or grants this node the lease
+        to download it from the bucket or else the upstream.
+
+        During an outage, an `.info` file is left to `providers`, because a prefix probe must not wait until the home
+        has noticed the outage too.
+        """
+        if self._key.kind is FileKind.INFO and self._sources.upstream.is_unreachable:
+            return None
+        if self._sources.peers is not None:
+            await self._sources.peers.fetcher.wait_warmed_up()
+        if (peers := self._directory_peers()) is None:
+            return None
+        if self._is_zip:
+            return await self._claim(peers)
+        return await none_on_internal_error(peers.metadata(self._key, self._sources.metadata_latency.seconds))
+
+    async def upstream(self) -> FetchResult | None:
+        """Download the file from the GOPROXY list, unless that has already failed in this search."""
+        if self._upstream_error is not None:
+            return None
+        # Register only a leading search, because `finish` is not called for one that skipped `running_search`.
+        if self._sources.searches.get(self._shared_key) is self._result:
+            self._sources.downloads[self._key] = self._result
+        return await self._download()
+
+    async def providers(self) -> FetchResult | None:
+        """Request metadata from any peer that has it.
+
+        This is skipped if the upstream answered "not found". The "not found" of GOPROXY=off does not count, because
+        no server sent it. A redundant prefix probe gets little time, because some peers may be unreachable too.
+        """
+        is_not_found = isinstance(self._upstream_error, NotFound) and not self._sources.upstream.is_offline
+        if self._is_zip or is_not_found or (peers := self._directory_peers()) is None:
+            return None
+        found = None
+
+        async def stop_if_redundant() -> None:
+            await trio.sleep(self.limits.redundant_probe_timeout)
+            if await is_redundant_probe(self._key.module.path):
+                tasks.cancel_scope.cancel()
+
+        async with open_tasks() as tasks:
+            if self._key.kind is FileKind.INFO and isinstance(self._upstream_error, Unavailable):
+                tasks.start_soon(stop_if_redundant)
+            with suppress(SourceError):
+                found = await peers.metadata_from_any_peer(self._key)
+            tasks.cancel_scope.cancel()
+        return found
+
+    async def end_if_redundant(self) -> None:
+        """Rule out another attempt at an unresponsive upstream for an `.info` file that `go` can do without.
+
+        That is a prefix probe that another module's copy makes redundant, or a file that can be synthesized.
+        """
+        if self._key.kind is FileKind.INFO and isinstance(self._upstream_error, Unresponsive):
+            can_synthesize = self._can_synthesize is not None and await self._can_synthesize()
+            self._is_redundant = can_synthesize or await is_redundant_probe(self._key.module.path)
+
+    def retry_unresponsive_upstream(self) -> bool:
+        """Allow another attempt at the upstream if it was only unresponsive and a client is waiting.
+
+        Returns whether another attempt is allowed.
+        """
+        is_needed = has_waiting_client() and not self._is_redundant
+        if should_retry := isinstance(self._upstream_error, Unresponsive) and is_needed:
+            self._upstream_error = None
+        return should_retry
+
+    async def peer_download(self) -> FetchResult | None:
+        """Wait briefly for a peer to start downloading a zip that this node's upstream failed to deliver.
+
+        After one such wait has timed out, later searches skip it for a while, because one missing zip already fails
+        the build.
+        """
+        peers, started = self._directory_peers(), trio.current_time()
+        if peers is None or not self._is_zip or not isinstance(self._upstream_error, Unavailable):
+            return None
+        if started >= self._sources.last_wait_timeout + self.limits.outage_duration:
+            while trio.current_time() < started + self.limits.peer_download_wait:
+                await trio.sleep(self.limits.peer_download_wait / 10)
+                with suppress(Unavailable):
+                    return await self._claim(peers)
+            self._sources.last_wait_timeout = trio.current_time()
+        return None
+
+    def _directory_peers(self) -> PeerFetcher | None:
+        """Return the peer fetcher, or None if there are no peers or the directory must not see this path."""
+        peers = self._sources.peers
+        return peers.fetcher if peers is not None and peers.fetcher.directories(self._key.module.path) else None
+
+    def _public_bucket(self) -> BucketModules | None:
+        """Return the bucket, or None if there is none or the module is private."""
+        bucket = self._sources.bucket
+        return bucket if bucket is not None and bucket.covers(self._key.module.path) else None
+
+    async def _from_bucket(
+        self, spool: Spool | None, incoming: IncomingFile | None, *, is_last_resort: bool
+    ) -> FetchResult | None:
+        """Return the file from the bucket, or else None, because its failure must not decide the verdict."""
+        fetch: Callable[..., Awaitable[FetchResult]]
+        if (bucket := self._public_bucket()) is not None:
+            # A claim, which passes its own spool, advertises the zip at once, so its lookup cannot be deferred.
+            fetch = partial(bucket.fetch, incoming=incoming, h1=self._h1 if spool is None else None)
+        elif (private := self._sources.private_bucket) is not None and private.covers(self._key.module.path):
+            fetch = partial(private.fetch, h1=self._h1)
+        else:
+            return None
+        sink = spool or Spool(self._sources.store.temp)
+        try:
+            found = await fetch(self._key, sink, is_last_resort=is_last_resort)
+        except SourceError as error:
+            if spool is None:  # The caller's spool is used again, for the upstream.
+                sink.discard()
+            self.bucket_error = error
+            return None
+        except BaseException:
+            sink.discard()
+            raise
+        self.bucket_error = None
+        return found
+
+    async def _download_under_lease(self, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
+        """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
+        return await self.bucket(spool, incoming) or await self._download(None, spool, incoming)
+
+    async def _claim(self, peers: PeerFetcher) -> FetchResult | None:
+        """Claim the zip in every swarm that has peers."""
+        sources = self._sources
+        chain = ClaimChain(
+            key=self._key,
+            peers=peers,
+            nursery=sources.nursery,
+            new_spool=partial(Spool, sources.store.temp),
+            download=self._download_under_lease,
+            upstream_error=lambda: self._upstream_error,
+            on_peer_source=partial(sources.policy_check.start, self._key),
+        )
+        meshes = peers.directories(self._key.module.path)
+        return await none_on_internal_error(chain.run(meshes)) if meshes else None
+
+    async def _download(
+        self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None
+    ) -> FetchResult:
+        """Download the file from the upstream.
+
+        A zip is written to `spool`, through `incoming` if peers are streaming it.
+        """
+        sources, key = self._sources, self._key
+        sources.prover.on_fetch_started(key)
+        try:
+            if self._is_zip:
+                result = await self._download_zip(h1, spool or Spool(sources.store.temp), incoming)
+                sources.policy_check.record_download(key)
+                return result
+            sink = BytesSink()
+            with sources.metadata_latency.measure():
+                return await sources.upstream.fetch_file(
+                    key, sink, lambda source: sources.ingester.ingest_metadata(key, sink.getvalue(), source, h1)
+                )
+        except SourceError as error:
+            self._upstream_error = error
+            if isinstance(error, PolicyRefusal):
+                await sources.policy_check.record_refusal(key, error)
+            raise
+
+    async def _download_zip(self, h1: str | None, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
+        deltas, ingester = self._sources.deltas, self._sources.ingester
+        delta = None if deltas is None else deltas.prepare(self._key, self._h1, spool, incoming)
+
+        async def accept(source: Source) -> FetchResult:
+            if delta is not None and (checked := delta.checked) is not None:
+                delta.checked = None  # If it is rejected, the next GOPROXY entry delivers other bytes.
+                return await ingester.ingest_checked(
+                    checked, spool.content(), replace(source, delta=delta.savings), h1
+                )
+            if incoming is not None:
+                incoming.finish()
+            return await ingester.ingest_zip(self._key, spool.content(), source, h1)
+
+        try:
+            sink, listener = incoming or spool, incoming or NULL_LISTENER
+            return await self._sources.upstream.fetch_file(
+                self._key, sink, accept, listener=listener, by_ranges=None if delta is None else delta.run
+            )
+        except BaseException as error:
+            spool.discard()
+            if isinstance(error, StoreError):
+                raise Unavailable("cache", str(error)) from error
+            raise

@@ -1,0 +1,674 @@
+"""Answers `@v/list`, `@latest` and version queries such as a branch name.
+
+These responses can change, so the node requests them from the upstream every time, as `go` does, and a tag that was
+just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
+response. Versions that were imported or published here are added, because their origin may no longer have them.
+
+Offline, the node lists every version that it knows of: those of the last response, and those that it, its bucket or
+its neighbors (the peers that it asks directly) have. A shortened list would make `go get x@latest` downgrade
+silently, and an error would stop `go run x@v1.0.0`, which reads the newest version's go.mod to check for deprecation.
+If the newest version's zip is missing, it is the request for that file that fails, with an error that names the
+newest available version.
+
+Lists and `@latest` include only the versions that may be used (see `Marks.unlisted`) and that are old enough for the
+`cooldown` setting. If the rules leave no version, the request is refused, so that `go` shows the reason and does not
+try the next proxy. That happens only for a path that has versions, because `go` also requests the lists of paths that
+turn out to be packages, and a refusal of those would end its search.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.singleflight import ModuleSingleflight, gather
+from p2pmods.base.errors import (
+    InvalidPath,
+    InvalidVersion,
+    MalformedData,
+    Refused,
+    SourceError,
+    StoreChanged,
+    StoreError,
+    Unavailable,
+    ZipRefused,
+)
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.policy.marks import Mark, MarkState
+from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.paths import module_path_prefixes
+from p2pmods.go.gomod.semver import is_pseudo_version
+from p2pmods.go.gomod.version_list import format_list, parse_list, sort_versions
+from p2pmods.go.gomod.version_list import latest as latest_of
+from p2pmods.go.gomod.version_query import is_list_query, names_version, resolve_latest, resolve_query
+from p2pmods.go.gomod.zipdirectory import read_directory
+from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.fetch.version_cooldown import AllTooYoung, Cooldown
+from p2pmods.proxy.fetch.withdrawals import refused_failure
+from p2pmods.proxy.ingest.fetch_result import (
+    CachedOnlyMiss,
+    FailureVerdict,
+    FetchFailed,
+    FetchResult,
+    failure_verdict,
+)
+from p2pmods.sources.upstream.errors import Unreachable, Unresponsive
+from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe
+from p2pmods.store.datadir import fs
+from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.store.types import SavedResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.proxy.fetch.cache_contents import LocalFiles
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.fetch.recent_failures import RecentFailures
+    from p2pmods.proxy.fetch.sources import Sources
+    from p2pmods.store.trust.evidence import Source
+
+# The size in bytes of the largest response that is parsed without a thread, which takes tens of milliseconds.
+MAX_INLINE_PARSE_SIZE: Final = 4 << 10
+# Seconds that an unresponsive upstream gets for each step of a request before the node lists cached versions instead.
+# Connecting over a satellite link takes three.
+UNRESPONSIVE_TIMEOUT: Final = 3.2
+MAX_REMEMBERED_LISTS: Final = 4096  # modules
+_LIST: Final = "list"
+_LATEST: Final = "@latest"
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class VersionResponse:
+    """The response to a version list or query, and its source.
+
+    If the cooldown hides the module's newest version, `withheld` names it and says until when. If the go.mod of the
+    newest version is unavailable, `readable` is the response for only those versions whose go.mod is available.
+    """
+
+    body: bytes
+    source: SourceKind
+    withheld: str = ""
+    readable: bytes | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Known:
+    """The versions of one module that are known to exist."""
+
+    versions: Collection[str]
+    # The latest of `versions`.
+    newest: str | None
+    # Those of `versions` of which a file is available: the `listed_kind`, or one that a local build has pinned.
+    available: Collection[str]
+    # Those of `available` whose `listed_kind` any client can get.
+    readable: Collection[str]
+    # The versions that may not be used, which all other fields leave out.
+    denied: dict[str, Mark]
+
+    def only(self, versions: set[str]) -> _Known:
+        """Return this with only `versions`. Blocks if they are many."""
+        available = versions.intersection(self.available)
+        return _Known(versions, latest_of(versions), available, versions.intersection(self.readable), self.denied)
+
+
+class VersionLists:
+    """Answers the requests of the module proxy protocol that do not name an exact version."""
+
+    def __init__(
+        self,
+        sources: Sources,
+        local_files: LocalFiles,
+        fetcher: Fetcher,
+        failures: RecentFailures,
+        cooldown: Cooldown,
+        privacy: Privacy,
+    ) -> None:
+        self._store = sources.store
+        self._upstream = sources.upstream
+        self._peers = sources.peers
+        self._buckets = [bucket for bucket in (sources.bucket, sources.private_bucket) if bucket is not None]
+        self._bucket_url = "" if sources.bucket is None else sources.bucket.url
+        self._ingester = sources.ingester
+        self._write_behind = sources.write_behind
+        self._local_files = local_files
+        self._fetcher = fetcher
+        self._failures = failures
+        self._cooldown = cooldown
+        self._privacy = privacy
+        # For each module whose versions were last listed without the upstream, the newest of them.
+        self._newest_listed: BoundedDict[str, str] = BoundedDict(MAX_REMEMBERED_LISTS)
+        self._remote_lists: ModuleSingleflight[list[str]] = ModuleSingleflight(sources.nursery, StoreError)
+        self._singleflight: ModuleSingleflight[VersionResponse] = ModuleSingleflight(
+            sources.nursery, (FetchFailed, StoreError)
+        )
+
+    async def versions(self, path: str, *, cached_only: bool = False) -> VersionResponse:
+        """Answer `@v/list`.
+
+        Raises FetchFailed, and StoreError if the index is unavailable and the upstream has no answer.
+        """
+        try:
+            return await self._list(path, cached_only=cached_only)
+        except FetchFailed as failure:
+            is_not_found = failure.verdict is FailureVerdict.NOT_FOUND and not isinstance(failure, AllTooYoung)
+            if is_not_found and not cached_only and self._cooldown.covers(path):
+                await self._check_parent_cooldown(path, failure)
+            raise
+
+    async def _list(self, path: str, *, cached_only: bool = False) -> VersionResponse:
+        return await self._get(path, _LIST, partial(self._upstream.fetch_list, path), cached_only=cached_only)
+
+    async def _check_parent_cooldown(self, path: str, failure: FetchFailed) -> None:
+        """Raise AllTooYoung if `path` seems to be a package in a module that the cooldown hides.
+
+        `go` requests a list for every prefix of an import path in parallel, but shows only the error for the longest.
+        """
+        for parent in module_path_prefixes(path):
+            try:
+                await self._list(parent)
+            except AllTooYoung as above:
+                raise AllTooYoung(failure.name, failure.verdict, failure.tried, above.summary, above.advice) from None
+            except FetchFailed:
+                continue
+            return
+
+    async def query(self, path: str, query: str | None, *, cached_only: bool = False) -> VersionResponse:
+        """Answer `@v/<query>.info`, or `@latest` if `query` is None. Raises the same errors as `versions`."""
+        if query is None:
+            return await self._get(path, _LATEST, partial(self._upstream.fetch_latest, path), cached_only=cached_only)
+        request = partial(self._upstream.fetch_query, path, query)
+        return await self._get(path, _query_key(query), request, cached_only=cached_only)
+
+    async def is_package(self, path: str, query: str | None, *, cached_only: bool) -> bool:
+        """Return whether `path` is a directory in an available module, and so is not a module itself.
+
+        The enclosing modules are checked at the version that `query` names, or at their newest if it is None. This
+        matters because `go` requests a module for every prefix of an import path, and any failure other than "not
+        found" ends its search. Raises OSError, StoreError and ZipRefused.
+        """
+        parents = await trio.to_thread.run_sync(lambda: list(module_path_prefixes(path))[-MAX_DEPTH:])
+        await self._write_behind.wait_empty()
+        for parent in parents:
+            cached = await trio.to_thread.run_sync(self._local_files.complete_versions, parent)
+            if await self._has_directory(parent, self._choose(parent, query, cached), path, cached_only=True):
+                return True
+        if cached_only:
+            return False
+        if not self._privacy.may_tell_peers(path):  # Its prefixes would reveal a part of it.
+            parents = [parent for parent in parents if not self._privacy.may_tell_peers(parent)]
+        known = await gather({parent: partial(self._find_known_for, parent, query) for parent in parents})
+        for parent in parents:  # The innermost comes first, so that the search does not wait for another one's zip.
+            if await self._is_in_known_module(parent, known[parent], query, path):
+                return True
+        return False
+
+    async def find_copy(self, import_path: str, query: str | None) -> str | None:
+        """Return the path of the available module that provides `import_path` at `query`, or None."""
+        with suppress(OSError, StoreError, ZipRefused):
+            for cached_only in (True, False):  # A teammate that has just gone offline delays a query by seconds.
+                if await self._is_available(import_path, query, cached_only=cached_only):
+                    return import_path
+                if await self.is_package(import_path, query, cached_only=cached_only):
+                    for parent in module_path_prefixes(import_path):
+                        if await self._is_available(parent, query, cached_only=cached_only):
+                            return parent
+        return None
+
+    async def _is_available(self, path: str, query: str | None, *, cached_only: bool) -> bool:
+        """Return whether this machine or another has the version of `path` that `query` names, or any version."""
+        if self._choose(path, query, (await self._find_known(path, ())).available) is not None:
+            return True
+        if cached_only:
+            return False
+        return self._choose(path, query, (await self._find_known_for(path, query)).available) is not None
+
+    async def _find_known_for(self, path: str, query: str | None) -> _Known:
+        """Return the known versions, after asking other machines for the one that `query` names, or for all."""
+        wanted = None if query is None else self._wanted(path, _query_key(query))
+        return await self._find_known(path, await self._remote_versions(path, wanted))
+
+    async def _is_in_known_module(self, parent: str, known: _Known, query: str | None, path: str) -> bool:
+        """Check the zip of `parent` that `go` downloads in the same search, so the node transfers nothing extra."""
+        version = self._choose(parent, query, known.versions) if known.available else None
+        is_found = await self._has_directory(parent, version, path, cached_only=False)
+        if is_found is None and version is not None and query is None:
+            # If `go` does want this version, it should show the error for the zip, which names an available one.
+            return await self._newest_complete(parent) is not None
+        return bool(is_found)
+
+    async def _has_directory(self, parent: str, version: str | None, path: str, *, cached_only: bool) -> bool | None:
+        """Return whether that version of `parent` has a directory for `path`, or None if its zip is unavailable."""
+        if version is None:
+            return None
+        key = FileKey(ModuleVersion(parent, version), FileKind.ZIP)
+        if (copy := await trio.to_thread.run_sync(self._local_files.signed_copy, key)) is not None:
+            with suppress(StoreChanged):  # The request of `go` for this zip moves it into the store.
+                return await trio.to_thread.run_sync(_has_directory, self._ingester.from_store(copy), path)
+        try:
+            result = await self._fetcher.get(key, cached_only=cached_only)
+        except FetchFailed:
+            return None
+        return await trio.to_thread.run_sync(_has_directory, result, path)
+
+    async def explain_missing(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
+        """Name the newest available version in `failure`, if the file is of the newest version in an offline list."""
+        path, version = key.module.path, key.module.version
+        if self._newest_listed.get(path) != version or failure.summary or failure.verdict is FailureVerdict.REFUSED:
+            return failure
+        with suppress(StoreError):
+            if (newest := await self._newest_complete(path)) not in (None, version):
+                summary = f"the latest known version, {version}, is not cached (the latest cached is {newest})"
+                advice = f"to use the cached version, run `go get {path}@{newest}`"
+                failure = FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
+                self._failures.add(failure)
+        return failure
+
+    async def _newest_complete(self, path: str) -> str | None:
+        """Return the newest version that may be used and whose zip is available. Raises StoreError."""
+        versions = {
+            *await trio.to_thread.run_sync(self._local_files.complete_versions, path),
+            *await self._remote_versions(path, kind=FileKind.ZIP),
+        }
+        known = await self._find_known(path, versions)
+        return latest_of(versions.intersection(known.versions))
+
+    async def _get(
+        self, path: str, query_key: str, request: Callable[[], Awaitable[tuple[bytes, Source]]], *, cached_only: bool
+    ) -> VersionResponse:
+        if cached_only:
+            return await self._from_cache(path, query_key, [CachedOnlyMiss()], peer_versions=None)
+        return await self._singleflight.get(
+            path, (path, query_key), partial(self._request_upstream, path, query_key, request)
+        )
+
+    async def _request_upstream(
+        self,
+        path: str,
+        query_key: str,
+        request: Callable[[], Awaitable[tuple[bytes, Source]]],
+        timeout: float = UNRESPONSIVE_TIMEOUT,
+    ) -> VersionResponse:
+        """Request a list or query from the upstream and save the response, or fall back to cached data."""
+        try:
+            with fail_fast(timeout):
+                body, source = await request()
+            checked, newest = await _parse(path, query_key, body)
+            response = SavedResponse(checked, source)
+        except MalformedData as error:
+            return await self._fall_back(path, query_key, [Unavailable("upstream", str(error))])
+        except SourceError as error:
+            try:
+                return await self._fall_back(path, query_key, [error])
+            except FetchFailed:
+                if not isinstance(error, Unresponsive) or timeout == math.inf or await is_redundant_probe(path):
+                    raise
+            # There is no cached answer, and the connection may be even slower, so retry without a timeout.
+            return await self._request_upstream(path, query_key, request, math.inf)
+        self._newest_listed.pop(path, None)
+        allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, checked))
+        if allowed is not checked:
+            _, newest = await _parse(path, query_key, allowed)
+        shown, withheld = await self._apply_cooldown(path, query_key, allowed), ""
+        if shown is not allowed:
+            highest = newest
+            _, newest = await _parse(path, query_key, shown)
+            if highest != newest:
+                withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
+        try:
+            await trio.to_thread.run_sync(self._save, path, query_key, response, newest)
+        except StoreError as error:
+            log.warning(
+                "served a version query but failed to cache the response", of=_name(path, query_key), error=str(error)
+            )
+        return VersionResponse(shown, source.kind, withheld)
+
+    def _save(self, path: str, query_key: str, response: SavedResponse, newest: list[str]) -> None:
+        """Save a response. Blocks, for a long time if the module has many versions and its list file is rewritten."""
+        self._store.upstream_lists.save_response(path, query_key, response)
+        self._store.record_versions(path, newest)
+
+    def _load(self, path: str, query_key: str) -> SavedResponse | None:
+        try:
+            return self._store.upstream_lists.load_response(path, query_key)
+        except StoreError as error:
+            log.warning("failed to read a cached version query", of=_name(path, query_key), error=str(error))
+            return None
+
+    async def _fall_back(self, path: str, query_key: str, tried: list[SourceError]) -> VersionResponse:
+        """Answer after the upstream has failed. Raises FetchFailed.
+
+        Uses the upstream's last response if the failure is temporary and the upstream still counts as online.
+        Otherwise uses the versions that this node and its neighbors have cached.
+        """
+        saved = self._load(path, query_key)
+        is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
+        if saved is not None and is_transient:
+            if isinstance(tried[-1], Unreachable):  # A Git host may be down for hours while teammates publish.
+                with suppress(FetchFailed):
+                    remote = await self._remote_versions(path, self._wanted(path, query_key))
+                    return await self._from_cache(path, query_key, tried, peer_versions=remote)
+            allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
+            return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
+        try:
+            is_outage = isinstance(tried[-1], Unavailable)
+            peer_versions = await self._remote_versions(path, self._wanted(path, query_key), is_outage=is_outage)
+            response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
+        except FetchFailed as failure:
+            self._failures.add(failure)
+            raise
+        if isinstance(tried[-1], Refused):  # The client cannot tell that an expired token hides newer versions.
+            self._failures.count(FetchFailed(_name(path, query_key), FailureVerdict.REFUSED, tried))
+        return response
+
+    async def _add_imported(self, path: str, query_key: str, body: bytes) -> bytes:
+        """Return the upstream's response as it would be if the upstream had the imported versions too."""
+        if query_key not in (_LIST, _LATEST):
+            return body
+        try:
+            imported = await trio.to_thread.run_sync(self._store.imported_versions, path, self._bucket_url)
+        except StoreError:  # `_save` reports it.
+            return body
+        if imported and query_key == _LIST:
+            return await trio.to_thread.run_sync(_add_tags, body, imported)
+        if imported and latest_of([*imported, version := parse_info(body).version]) != version:
+            with suppress(MalformedData, FetchFailed):  # The list decides, because a version may be retracted.
+                return await self._latest_listed(path)
+        return body
+
+    async def _latest_listed(self, path: str) -> bytes:
+        """Return the `.info` of the version that `go` would choose from the list. Raises MalformedData if none."""
+        newest = await resolve_latest(path, (await self._list(path)).body, self._cooldown.read_mod)
+        result = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
+        assert result.body is not None
+        return result.body
+
+    async def _remote_versions(
+        self, path: str, query: str | None = None, *, kind: FileKind | None = None, is_outage: bool = True
+    ) -> list[str]:
+        """Return the versions whose `kind` of file, by default the `listed_kind`, neighbors or the bucket have.
+
+        If `query` is given, versions that it does not name may be missing. Teammates are asked for a private module
+        even without an outage, because an origin may answer "not found" when credentials are missing.
+        """
+        kind = kind or listed_kind(path)
+
+        async def collect() -> list[str]:
+            found = None if self._peers is None else await self._peers.private_modules.versions(path, kind, query)
+            if found is None and self._peers is not None and is_outage:
+                found = await self._peers.fetcher.versions(path, kind, query)
+            bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
+            is_last_resort = is_outage or self._upstream.is_offline
+            in_bucket = [] if bucket is None else await bucket.versions(path, is_last_resort=is_last_resort)
+            return [*(found or ()), *in_bucket]
+
+        return await self._remote_lists.get(path, (path, query, kind, is_outage), collect)
+
+    async def _apply_rules(self, path: str, query_key: str, body: bytes) -> bytes:
+        """Return the response without the versions that may not be used. Raises FetchFailed if none is left."""
+        if not self._store.policy.covers(path):
+            return body
+        if query_key != _LIST:
+            denied = self._store.policy.unlisted(path, [parse_info(body).version])
+            return await self._resolve_again(path, query_key, denied) if denied else body
+        lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
+        denied = await trio.to_thread.run_sync(self._store.policy.unlisted, path, lines)
+        if not denied:
+            return body
+        visible = await self._cooldown.without(path, list(lines), denied)
+        if not visible:
+            raise self._all_denied(path, query_key, denied)
+        return "".join(f"{lines[version]}\n" for version in visible).encode()
+
+    async def _resolve_again(self, path: str, query_key: str, denied: dict[str, Mark]) -> bytes:
+        """Answer a query from the allowed versions, because the upstream chose a `denied` one. Raises FetchFailed."""
+        if query_key != _LATEST and not is_list_query(query_key):  # A branch or a commit has no alternative.
+            raise self._all_denied(path, query_key, denied)
+        try:
+            listed, read_mod = (await self._list(path)).body, self._cooldown.read_mod
+            if query_key == _LATEST:
+                version = await resolve_latest(path, listed, read_mod)
+            else:
+                version = await resolve_query(path, listed, read_mod, query_key)
+        except (MalformedData, FetchFailed):
+            raise self._all_denied(path, query_key, denied) from None
+        result = await self._fetcher.get(FileKey(ModuleVersion(path, version), FileKind.INFO))
+        assert result.body is not None
+        return result.body
+
+    def _all_denied(self, path: str, query_key: str, denied: dict[str, Mark]) -> FetchFailed:
+        """Return the error for a request to which only the `denied` versions would be an answer."""
+        newest = latest_of(denied)
+        assert newest is not None
+        is_all_denied = query_key == _LIST and all(mark.state is MarkState.DENIED for mark in denied.values())
+        subject = f"every available version of {path}" if is_all_denied else ""
+        return refused_failure(_name(path, query_key), denied[newest], subject)
+
+    async def _apply_cooldown(self, path: str, query_key: str, body: bytes) -> bytes:
+        """Return the response without the versions that the cooldown hides. Raises AllTooYoung if none is left."""
+        if query_key not in (_LIST, _LATEST) or not self._cooldown.covers(path):
+            return body
+        if query_key == _LATEST:
+            return await self._latest_old_enough(path, body)
+        lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
+        if not lines:
+            await self._check_untagged(path)
+            return body
+        visible = await self._cooldown.old_enough(path, list(lines))
+        if not visible:
+            raise await self._all_hidden(path, _LIST, latest_of(lines))
+        return body if len(visible) == len(lines) else "".join(f"{lines[version]}\n" for version in visible).encode()
+
+    async def _latest_old_enough(self, path: str, body: bytes) -> bytes:
+        version = parse_info(body).version
+        if not await self._cooldown.is_young(ModuleVersion(path, version)):
+            return body
+        try:
+            return await self._latest_listed(path)
+        except MalformedData:  # the list is empty, or has only retracted versions
+            raise await self._all_hidden(path, _LATEST, version) from None
+
+    async def _check_untagged(self, path: str) -> None:
+        """Raise AllTooYoung if the newest commit of a module without tags is too young.
+
+        `go` would request `@latest` next, but it does not show the user why that fails.
+        """
+        with suppress(SourceError, MalformedData):
+            _, (version,) = _canonicalize(path, _LATEST, (await self._upstream.fetch_latest(path))[0])
+            if await self._cooldown.is_young(ModuleVersion(path, version)):
+                raise await self._all_hidden(path, _LIST, version)
+
+    async def _all_hidden(self, path: str, query_key: str, newest: str | None) -> AllTooYoung:
+        assert newest is not None
+        failure = await self._cooldown.refusal(_name(path, query_key), ModuleVersion(path, newest))
+        self._failures.add(failure)
+        return failure
+
+    async def _from_cache(
+        self, path: str, query_key: str, tried: list[SourceError], *, peer_versions: list[str] | None
+    ) -> VersionResponse:
+        """Answer from the versions that are cached here and from `peer_versions`, which neighbors can deliver.
+
+        If `peer_versions` is None, the client wants to know only what is cached, so the cooldown does not apply.
+        """
+        await self._write_behind.wait_empty()
+        known = await trio.to_thread.run_sync(self._collect_known, path, peer_versions)
+        if query_key not in (_LIST, _LATEST):
+            return self._cached_query(path, query_key, known, tried)
+        if peer_versions is not None:
+            newest = known.newest
+            known = await self._without_hidden(path, known)
+            if newest is not None and not known.versions and self._cooldown.covers(path):
+                raise await self._all_hidden(path, query_key, newest)
+        if known.denied and not known.versions:
+            raise self._all_denied(path, query_key, known.denied)
+        if not known.available or known.newest is None:
+            raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
+        if peer_versions is not None:
+            if await is_redundant_probe(path) and await self._newest_complete(path) != known.newest:
+                # `go` would wait for the missing zip, although it finds its package in a nested module.
+                raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
+            self._newest_listed[path] = known.newest
+        describe = self._format_list if query_key == _LIST else partial(self._latest_info, path)
+        is_unreadable = bool(known.readable) and known.newest not in known.readable
+        readable = await describe(known.readable) if is_unreadable else None
+        return VersionResponse(await describe(known.versions), SourceKind.STORE, readable=readable)
+
+    @staticmethod
+    async def _format_list(versions: Collection[str]) -> bytes:
+        return await trio.to_thread.run_sync(format_list, versions)
+
+    async def _latest_info(self, path: str, versions: Collection[str]) -> bytes:
+        """Return the `.info` of the latest of `versions`. `go` requests the real one next if it is not cached."""
+        newest = await trio.to_thread.run_sync(latest_of, versions)
+        assert newest is not None
+        module = ModuleVersion(path, newest)
+        with suppress(FetchFailed):
+            return (await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)).body or b""
+        return format_info(synthesize_info(module))
+
+    async def _find_known(self, path: str, remote: Collection[str]) -> _Known:
+        """Return the versions that an offline list would have, given those that other machines have."""
+        return await self._without_hidden(path, await trio.to_thread.run_sync(self._collect_known, path, remote))
+
+    async def _without_hidden(self, path: str, known: _Known) -> _Known:
+        """Leave out the versions that the cooldown hides, and those that a hidden or denied version retracts."""
+        if not known.available or not (known.denied or self._cooldown.covers(path)):
+            return known
+        ordered = await trio.to_thread.run_sync(sort_versions, {*known.versions, *known.denied})
+        visible = await self._cooldown.without(path, ordered, known.denied)
+        if visible and self._cooldown.covers(path):
+            visible = await self._cooldown.old_enough(path, visible)
+        return await trio.to_thread.run_sync(known.only, set(visible))
+
+    def _collect_known(self, path: str, remote: Collection[str] | None) -> _Known:
+        """Collect the known versions. Blocks for a time that grows with their number.
+
+        `remote` is None for a client that wants only what is cached. Only the newest listed version is then added.
+        """
+        kinds = self._local_files.kinds_by_version(path)
+        readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
+        available = readable | self._local_files.pinned_by_builds(path)
+        seen = {*available, *kinds, *filter(None, [self._store.upstream_lists.highest(path)])}
+        if remote is not None and (saved := self._load(path, _LIST)) is not None:
+            seen.update(line.partition(" ")[0] for line in saved.body.decode().splitlines())
+        denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
+        return _Known(seen, None, available, readable, denied).only(seen.difference(denied))
+
+    def _wanted(self, path: str, query_key: str) -> str | None:
+        """Return the version that a query last resolved to, or else the query. It is None for the newest version."""
+        if query_key in (_LIST, _LATEST):
+            return None
+        saved = self._load(path, query_key)
+        return _strip_prefix(query_key) if saved is None else parse_info(saved.body).version
+
+    def _choose(self, path: str, query: str | None, versions: Collection[str]) -> str | None:
+        """Return the one of `versions` that `query` names, or the latest if it is None."""
+        wanted = None if query is None else self._wanted(path, _query_key(query))
+        return latest_of(version for version in versions if wanted is None or names_version(wanted, version))
+
+    def _cached_query(self, path: str, query_key: str, known: _Known, tried: list[SourceError]) -> VersionResponse:
+        """Answer a query with the version that it last resolved to or that it names, if that is available."""
+        saved = self._load(path, query_key)
+        query = _strip_prefix(query_key)
+        version = self._choose(path, query, known.available) if saved is None else parse_info(saved.body).version
+        if version is None:
+            raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
+        if denied := self._store.policy.unlisted(path, [version]):
+            raise self._all_denied(path, query_key, denied)
+        if version not in known.available:
+            hint = f"{query} last resolved to {version}, which is not cached"
+            raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
+        body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved.body
+        return VersionResponse(body, SourceKind.STORE)
+
+
+def _add_tags(body: bytes, versions: list[str]) -> bytes:
+    """Return a version list with those of `versions` that are not pseudo-versions. Blocks if the list is long."""
+    lines = {version: version for version in versions if not is_pseudo_version(version)}
+    lines |= {line.partition(" ")[0]: line for line in body.decode().splitlines()}
+    return "".join(f"{lines[version]}\n" for version in sort_versions(lines)).encode()
+
+
+def _has_directory(result: FetchResult, path: str) -> bool:
+    """Return whether the zip has a directory for the import path. Raises OSError, StoreError and ZipRefused."""
+    module = result.key.module
+    if result.open is None:  # The zip has just arrived and is still in memory.
+        body = result.body or b""
+        entries = read_directory(result.size, lambda offset, length: body[offset : offset + length]).data
+    else:
+        descriptor = result.open()
+        try:
+            entries = read_directory(result.size, partial(fs.pread, descriptor)).data
+        finally:
+            os.close(descriptor)
+    return f"{module}{path.removeprefix(module.path)}/".encode() in entries
+
+
+def _missing_newest_verdict(tried: list[SourceError]) -> FailureVerdict:
+    """Return the verdict for a request whose newest known version cannot be delivered.
+
+    If the upstream answered "not found", so does this node, and `go` keeps the version that it has.
+    """
+    return (
+        FailureVerdict.NOT_FOUND if failure_verdict(tried) is FailureVerdict.NOT_FOUND else FailureVerdict.UNAVAILABLE
+    )
+
+
+def _query_key(query: str) -> str:
+    """Return the key under which a query's response is stored. A branch named `list` gets a prefix."""
+    return f"?{query}" if query in (_LIST, _LATEST) else query
+
+
+def list_name(path: str) -> str:
+    """Return the name of a module's version list in failures and reports."""
+    return f"{path}/@v/list"
+
+
+def query_name(path: str, query: str | None) -> str:
+    """Return the name of a query in failures and reports. None stands for `@latest`."""
+    return f"{path}@{query or 'latest'}"
+
+
+def _name(path: str, query_key: str) -> str:
+    return list_name(path) if query_key == _LIST else query_name(path, _strip_prefix(query_key))
+
+
+def _strip_prefix(query_key: str) -> str:
+    return query_key.lstrip("@?")
+
+
+async def _parse(path: str, query_key: str, body: bytes) -> tuple[bytes, list[str]]:
+    """Call `_canonicalize`, in a thread unless the body is short, because the longest lists take seconds."""
+    if len(body) <= MAX_INLINE_PARSE_SIZE:
+        return _canonicalize(path, query_key, body)
+    return await trio.to_thread.run_sync(_canonicalize, path, query_key, body)
+
+
+def _canonicalize(path: str, query_key: str, body: bytes) -> tuple[bytes, list[str]]:
+    """Return the response in canonical form, and a list with the newest version that it names, if any.
+
+    Raises MalformedData.
+    """
+    if query_key == _LIST:
+        listed = parse_list(body, path)
+        newest = latest_of(item.version for item in listed)
+        lines = (f"{item.version} {item.time}" if item.time else item.version for item in listed)
+        return "".join(f"{line}\n" for line in lines).encode(), [newest] if newest else []
+    version = parse_info(body).version
+    try:
+        ModuleVersion(path, version)
+    except (InvalidPath, InvalidVersion) as error:
+        raise MalformedData("info", f"not a valid version of {path}: {error}") from error
+    return body, [version] if query_key == _LATEST else []

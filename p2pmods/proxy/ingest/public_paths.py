@@ -1,0 +1,91 @@
+"""Decides which paths in Go's module cache the node may look up in the checksum database on its own.
+
+The module cache is shared by all of the user's shells, so it may hold modules that were private under a GOPRIVATE
+that the node has never seen. Matching no pattern is not enough, so something must show that a path is public:
+
+- The node or the `go` command has a record of any version of it.
+- The go.mod of a verified module mentions it.
+- It was requested as a public module. A client's request puts a file into the store, and a peer's fetches a record.
+
+The first alone would cover little, because `go` stores no records while go.sum is complete.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.errors import StoreError
+from p2pmods.go.gomod.modfile import MAX_GO_MOD
+from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.store.store import Store
+
+
+class PublicPaths:
+    """Sorts the paths of the unverified files in Go's module cache into `public` and `withheld`.
+
+    A path that `update` has not seen yet is in neither. `databases` are the directories in which the node and `go`
+    keep their records.
+    """
+
+    def __init__(self, store: Store, privacy: Privacy, databases: Sequence[Path] = ()) -> None:
+        self.public: frozenset[str] = frozenset()
+        self.withheld: frozenset[str] = frozenset()
+        self._store = store
+        self._privacy = privacy
+        self._databases = databases
+        self._changed_mods: set[ModuleVersion] = set()
+        self._privacy_state: object = None  # as of the last update, or None if a file has changed since
+
+    def on_rows_changed(self, keys: Iterable[FileKey]) -> None:
+        """Note files that may have become verified. The store calls this from any thread."""
+        self._changed_mods.update([key.module for key in keys if key.kind is FileKind.MOD])
+        self._privacy_state = None
+
+    @property
+    def is_stale(self) -> bool:
+        return self._privacy_state != self._privacy.state
+
+    def update(self) -> None:
+        """Look for new evidence. Blocks. Raises StoreError."""
+        self._privacy_state = self._privacy.state
+        changed = [self._changed_mods.pop() for _ in range(len(self._changed_mods))]
+        try:
+            paths = self._store.file_rows.unproven_in_module_cache()
+            candidates = set(filter(self._privacy.may_ask_sumdb, paths))
+            unknown = {path for path in candidates - self.public if not (paths[path] or self._has_record(path))}
+            # Earlier updates have searched all other go.mod files for the paths that they withheld.
+            for module in changed if unknown <= self.withheld else self._store.file_rows.proven_mods():
+                if unknown:
+                    stop_if_cancelled()
+                    unknown.difference_update(self._words(module))
+        except StoreError:
+            self._privacy_state, self.withheld = None, frozenset()
+            raise
+        self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
+
+    def _has_record(self, path: str) -> bool:
+        parent, _, name = escape_path(path).rpartition("/")
+        for database in self._databases:
+            with suppress(OSError):
+                names = os.listdir(f"{database}/lookup/{parent}")  # noqa: PTH208  # We need names, not paths.
+                if any(other.startswith(f"{name}@") for other in names):
+                    return True
+        return False
+
+    def _words(self, module: ModuleVersion) -> list[str]:
+        """Return the words of the version's go.mod if it is verified, which makes even its comments public."""
+        for stored in self._store.indexed_copies(FileKey(module, FileKind.MOD)):
+            if stored.proven:
+                with suppress(StoreError, OSError), os.fdopen(self._store.open_file(stored), "rb") as file:
+                    return file.read(MAX_GO_MOD).decode("latin-1").replace('"', " ").split()
+        return []

@@ -1,0 +1,308 @@
+"""The write-behind queue, which serves an admitted file at once and commits it to the store afterward.
+
+A cold build downloads hundreds of files. Committing each one before the response would make the build wait for the
+disk, and committing in parallel would take processor and disk time from it. So `put` returns a result that is backed
+by the received bytes, and worker threads commit the file later.
+
+During a burst of fetches, commits wait until the burst ends or the queue is half full. When the queue is full, `put`
+waits for commits to finish (backpressure). `CommitLimits` sets the size of the queue.
+
+Invariants:
+
+- Only files that the ingester has admitted are queued, although their proof may still be missing. If a commit fails
+  or the node is killed, only the cached copy is lost.
+- `get` finds a file from the time it is queued until its commit has finished, so it is not downloaded twice.
+- Files of the same module path are committed one at a time, in order.
+
+Two kinds of file bypass the queue. A file from Go's module cache is committed immediately. While the disk is low on
+space, a downloaded file is served without being stored.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.supervision import error_boundary, log_internal_error
+from p2pmods.base.errors import HashMismatch, StoreError, describe_error
+from p2pmods.base.system.files import open_file
+from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.proxy.ingest.fetch_result import FetchResult
+from p2pmods.store.datadir.fs import SharedDescriptor
+from p2pmods.store.files.temp import TempFile
+from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.store.trust.file_verification import with_pin
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.proxy.ingest.burst_detector import BurstDetector
+    from p2pmods.proxy.ingest.limits import CommitLimits
+    from p2pmods.store.commit import Content
+    from p2pmods.store.store import Store
+    from p2pmods.store.trust.evidence import Pin
+    from p2pmods.store.trust.file_verification import VerifiedFile
+
+
+log = structlog.get_logger()
+
+COLLECT_DELAY: Final = 10.0  # Seconds from serving an unstored file to a garbage collection.
+
+
+@dataclass(frozen=True, slots=True)
+class _Item:
+    """A file that is waiting to be committed."""
+
+    verified: VerifiedFile
+    content: TempFile | bytes
+    result: FetchResult
+
+
+class WriteBehind:
+    """A queue of files that have been served and are waiting to be committed to the store.
+
+    `on_committed` is called for each file once it is in the store. `on_shortage` is called when the disk becomes too
+    low on space to store files. `unstored` counts the files that were served but not stored.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        nursery: Tasks,
+        burst: BurstDetector,
+        on_committed: Callable[[VerifiedFile], None],
+        *,
+        limits: CommitLimits,
+        on_shortage: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.unstored = 0
+        self.flush_deferred: Callable[[], Awaitable[None]] | None = None  # queues files that are held back elsewhere
+        self._on_shortage = on_shortage
+        self._had_shortage = self._is_collection_due = False
+        self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
+        self._limits = limits
+        self._store = store
+        self._nursery = nursery
+        self._burst = burst
+        self._on_committed = on_committed
+        self._pending: dict[FileKey, FetchResult] = {}
+        self._pins: dict[FileKey, Pin] = {}  # Pins to commit along with pending files.
+        self._actions: dict[FileKey, list[Callable[[], object]]] = {}
+        self._queue: list[_Item] = []
+        self._is_draining = False
+        self._queued_files = self._queued_temp_files = self._queued_bytes = 0
+        self._writers = trio.CapacityLimiter(self._limits.writer_threads)
+        self._flush_requested = trio.Event()
+        self._batch_done = trio.Event()
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    def get(self, key: FileKey) -> FetchResult | None:
+        """Return the file `key` if it is waiting to be committed."""
+        return self._pending.get(key)
+
+    def after_commit(self, key: FileKey, action: Callable[[], object]) -> None:
+        """Call `action` once the commit of `key` has succeeded or failed, or at once if `key` is not queued."""
+        if key in self._pending:
+            self._actions.setdefault(key, []).append(action)
+        else:
+            action()
+
+    def pin(self, result: FetchResult, pin: Pin) -> bool:
+        """Add `pin`, a go.sum that lists the file's hash, as evidence to a queued file's commit.
+
+        Returns False if no file with this key and hash is queued.
+        """
+        pending = self._pending.get(result.key)
+        if pending is None or pending.h1 != result.h1:
+            return False
+        self._pins[result.key] = pin
+        return True
+
+    async def put(self, verified: VerifiedFile, content: Content) -> FetchResult:
+        """Queue a file and return it, ready to be served. Takes ownership of a TempFile.
+
+        A file from Go's module cache is committed before this returns, because the `go` command or the user may
+        change it after it was verified.
+        """
+        result = result_from(verified, content)
+        if isinstance(content, Path):
+            error = await trio.to_thread.run_sync(self._commit, verified, content, limiter=self._writers)
+            self._report(verified, error)
+            return result
+        if (shortage := self._check_space()) is not None:
+            if isinstance(content, TempFile):
+                content.discard()
+            self._report(verified, StoreError(shortage))
+            return result
+        while self._has_reached_limit(1):
+            self._flush_requested.set()
+            await self._batch_done.wait()
+        self._update_usage(content, 1)
+        self._pending[verified.key] = result
+        self._queue.append(_Item(verified, content, result))
+        if self._has_reached_limit(2):
+            self._flush_requested.set()
+        if not self._is_draining:
+            self._is_draining = True
+            self._nursery.start_soon(self._drain)
+        return result
+
+    async def wait_empty(self) -> None:
+        """Wait until every file that is queued now has been committed or has failed, ignoring later files."""
+        if self.flush_deferred is not None:
+            await self.flush_deferred()
+        self._flush_requested.set()
+        queued = set(self._pending)
+        while not queued.isdisjoint(self._pending):
+            await self._batch_done.wait()
+
+    def record_unstored(self, key: FileKey, reason: str) -> None:
+        """Count and log a file that was served but could not be written to the disk."""
+        self.unstored += 1
+        self._failure_log.failed(reason, file=str(key))
+        if not self._is_collection_due:
+            self._is_collection_due = True
+            self._nursery.start_soon(self._collect_garbage)
+
+    async def _collect_garbage(self) -> None:
+        """Close the unstored files that reference cycles keep open, such as one through a failed source's traceback.
+
+        They take up space on a full disk, and an idle node may not collect garbage for hours.
+        """
+        await trio.sleep(COLLECT_DELAY)
+        self._is_collection_due = False
+        gc.collect()
+
+    def _check_space(self) -> str | None:
+        """Return the store's low-space message, or None. Call `on_shortage` if the shortage has just begun."""
+        shortage = self._store.low_space_message()
+        if shortage is not None and not self._had_shortage:
+            self._on_shortage()
+        self._had_shortage = shortage is not None
+        return shortage
+
+    def _has_reached_limit(self, divisor: int) -> bool:
+        """Return whether the queue has reached 1/`divisor` of any of its limits."""
+        usage = (
+            (self._queued_files, self._limits.max_files),
+            (self._queued_bytes, self._limits.max_memory_bytes),
+            (self._queued_temp_files, self._limits.max_temp_files),
+        )
+        return any(used * divisor >= limit for used, limit in usage)
+
+    def _update_usage(self, content: TempFile | bytes, sign: int) -> None:
+        self._queued_files += sign
+        if isinstance(content, bytes):
+            self._queued_bytes += sign * len(content)
+        else:
+            self._queued_temp_files += sign
+
+    async def _drain(self) -> None:
+        """Commit files until the queue is empty. Those of one module path are committed in order, in one thread."""
+        try:
+            while self._queue:
+                await self._wait_idle()
+                batch: dict[str, list[_Item]] = {}
+                for item in self._queue:
+                    batch.setdefault(item.verified.key.module.path, []).append(item)
+                self._queue = []
+                self._flush_requested = trio.Event()
+                async with trio.open_nursery() as nursery:
+                    for items in batch.values():
+                        nursery.start_soon(self._commit_items, items)
+        finally:
+            self._is_draining = False
+
+    async def _wait_idle(self) -> None:
+        while not self._flush_requested.is_set() and (pause := self._burst.background_delay(now=trio.current_time())):
+            with trio.move_on_after(pause):
+                await self._flush_requested.wait()
+
+    async def _commit_items(self, items: list[_Item]) -> None:
+        def commit_each() -> list[Exception | None]:
+            return [self._commit(item.verified, item.content) for item in items]
+
+        errors: list[Exception | None] = []
+        with error_boundary("a cache write") as boundary:
+            errors = await trio.to_thread.run_sync(commit_each, limiter=self._writers)
+        if boundary.internal_error is not None:
+            # No thread was available. Fail the files so that nobody waits for them.
+            errors = [StoreError(describe_error(boundary.internal_error))] * len(items)
+        for item, error in zip(items, errors, strict=True):
+            self._update_usage(item.content, -1)
+            self._report(item.verified, error)
+        self._dequeue(items)
+
+    def _commit(self, verified: VerifiedFile, content: Content) -> Exception | None:
+        """Commit one file and return the error, if any. Consumes a TempFile. Blocks."""
+        pin = self._pins.pop(verified.key, None)
+        try:
+            self._store.commit(verified if pin is None else with_pin(verified, pin), content)
+        except StoreError as error:
+            return StoreError(str(error))  # The original's traceback would keep the served file open.
+        except Exception as error:  # Error boundary: one failed commit must not stop the node.
+            return error
+        finally:
+            if isinstance(content, TempFile):
+                content.discard()
+        return None
+
+    def _report(self, verified: VerifiedFile, error: Exception | None) -> None:
+        if error is None:
+            if verified.source.kind is not SourceKind.MODULE_CACHE:  # A hard link succeeds even without free space.
+                self._failure_log.succeeded()
+            try:
+                self._on_committed(verified)
+            except Exception as callback_error:  # Error boundary: one failed callback must not stop the node.
+                error = callback_error
+        if isinstance(error, StoreError):
+            self.record_unstored(verified.key, str(error))
+        elif isinstance(error, (HashMismatch, VersionRefused)):
+            log.warning("served a file but the cache rejected it", file=str(verified.key), error=str(error))
+        elif error is not None:
+            log_internal_error("a cache write", error, file=str(verified.key))
+
+    def _dequeue(self, items: Iterable[_Item]) -> None:
+        actions: list[Callable[[], object]] = []
+        for item in items:
+            key = item.verified.key
+            # If the file arrived twice, `_pending` has the later copy, which is still queued.
+            if self._pending.get(key) is item.result:
+                del self._pending[key]
+                actions += self._actions.pop(key, [])
+                # The pin arrived while the file was being written.
+                if (pin := self._pins.pop(key, None)) is not None:
+                    actions.append(partial(self._store.add_evidence, key, pin))
+        self._batch_done.set()
+        self._batch_done = trio.Event()
+        for action in actions:
+            with error_boundary("a callback after a cache write"):
+                action()
+
+
+def result_from(verified: VerifiedFile, content: Content) -> FetchResult:
+    """Return a FetchResult that is backed by the received bytes, and so does not depend on their commit."""
+    checked, source = verified.file, verified.source.shown_kind
+    body, opener = None, None
+    match content:
+        case bytes():
+            body = content
+        case TempFile():
+            opener = SharedDescriptor(content.open()).dup
+        case Path():
+            opener = partial(open_file, content, os.O_RDONLY)
+    provider = verified.source.id if source is SourceKind.PEER else ""
+    size, sha256, h1, delta = checked.size, checked.sha256, checked.h1, verified.source.delta
+    return FetchResult(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, provider, delta)

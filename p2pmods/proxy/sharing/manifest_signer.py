@@ -1,0 +1,141 @@
+"""Signs manifests for the private module versions that this node downloaded from their origin.
+
+`p2pmods/proxy/ingest/private_module_verifier.py` explains what manifests are for.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.errors import MalformedData, StoreError
+from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, synthesize_info, version_and_time
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.protocol.transfer.messages import ManifestReply
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.proxy.ingest.private_module_verifier import mod_h1_from_zip
+from p2pmods.proxy.sharing.conflict_reports import ConflictReports
+from p2pmods.store.datadir import fs
+from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.store.trust.manifest import Manifest, SignedManifest, sign_manifest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
+    from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.store.store import Store
+
+ORIGIN_SOURCES: Final = frozenset({SourceKind.UPSTREAM, SourceKind.VCS, SourceKind.PUBLISHED})
+
+
+class ManifestSigner:
+    """Creates this node's manifests and answers teammates' requests for them.
+
+    `key` returns the node's private key.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        module_cache: ModuleCache | None,
+        fetcher: Fetcher,
+        manifests: ManifestVerifier,
+        key: Callable[[], Ed25519PrivateKey],
+    ) -> None:
+        self._store = store
+        self._module_cache = module_cache
+        self._fetcher = fetcher
+        self._manifests = manifests
+        self._key = key
+        manifests.local_hash, manifests.sign = self._local_hash, self._sign
+        self.handle_conflict = ConflictReports(fetcher.local_files, manifests).on_report
+
+    async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
+        """Return the manifest to send to a teammate, if any. With `or_copy`, that of a copy counts too."""
+        signed = await self.manifest(module)
+        if or_copy and (signed is None or signed.manifest.zip_h1 is None):
+            kept = self._store.copied_manifests.read(module)
+            if kept is not None and (signed is None or not signed.manifest.contradicts(kept.manifest)):
+                signed = kept
+        return None if signed is None else ManifestReply(signed.note, await self._info(module))
+
+    async def manifest(self, module: ModuleVersion) -> SignedManifest | None:
+        """Sign and return a manifest if this node got the version from its origin, or else return the stored one."""
+        return await self._sign(module) or self._manifests.read(module)
+
+    async def _sign(self, module: ModuleVersion) -> SignedManifest | None:
+        manifest = await self._origin_manifest(module)
+        # The version may have been blocked while it was downloading.
+        if manifest is None or self._store.marks(module):
+            return None
+        return await self._manifests.add_own(sign_manifest(manifest, self._key()))
+
+    async def _origin_manifest(self, module: ModuleVersion) -> Manifest | None:
+        mod_h1, zip_h1 = [await self._origin_hash(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
+        if mod_h1 is None and zip_h1 is not None:
+            # The `.mod` may have come from a teammate that had no zip. The origin's zip then has to confirm it.
+            mod_h1 = await self._mod_h1_from_zip(module)
+            local = self._local_hash(FileKey(module, FileKind.MOD))
+            if local is not None and local[0] != mod_h1:
+                return None
+        return None if mod_h1 is None else Manifest(module, mod_h1, zip_h1)
+
+    async def _mod_h1_from_zip(self, module: ModuleVersion) -> str | None:
+        with suppress(FetchFailed, StoreError, OSError):
+            result = await self._fetcher.get(FileKey(module, FileKind.ZIP), cached_only=True)
+            file = os.fdopen(result.open(), "rb") if result.open is not None else io.BytesIO(result.body or b"")
+            return await trio.to_thread.run_sync(mod_h1_from_zip, module, file)
+        return None
+
+    def _local_hash(self, key: FileKey) -> tuple[str, str] | None:
+        """Return the hash and the source of a file that is already on this machine, or None."""
+        pending = self._fetcher.get_uncommitted(key)
+        if pending is not None and pending.h1 is not None:
+            return pending.h1, pending.source.value
+        servable = (stored for stored in self._store.indexed_copies(key) if self._store.is_still_trusted(stored))
+        return next(((stored.h1, stored.source.id) for stored in servable if stored.h1 is not None), None)
+
+    async def _origin_hash(self, key: FileKey) -> str | None:
+        """Return the hash of a cached file that came from its origin, or None if this node has no such copy."""
+        pending = self._fetcher.get_uncommitted(key)
+        if pending is not None:
+            return pending.h1 if pending.source in ORIGIN_SOURCES else None
+        with suppress(FetchFailed, StoreError):
+            await self._fetcher.get(key, cached_only=True)  # This hashes a file that is only in Go's module cache.
+            rows = self._store.indexed_copies(key)
+            for stored in rows:
+                is_direct_download = stored.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(
+                    key.module
+                )
+                # The store and Go's module cache may have different content. Sign only the hash of the first copy.
+                if stored.h1 == rows[0].h1 and (is_direct_download or stored.source.kind in ORIGIN_SOURCES):
+                    return stored.h1
+        return None
+
+    def _is_from_origin(self, module: ModuleVersion) -> bool:
+        """Return whether the `go` command downloaded the version into its module cache directly from the origin.
+
+        In that case its `.info` has an Origin field. It has none if the files came from a teammate through this node.
+        """
+        path = None if self._module_cache is None else self._module_cache.find(FileKey(module, FileKind.INFO))
+        with suppress(OSError, MalformedData):
+            if path is not None:
+                with fs.stream_regular(path) as stream:
+                    return parse_info(stream.read(MAX_INFO + 1)).origin is not None
+        return False
+
+    async def _info(self, module: ModuleVersion) -> bytes:
+        info = synthesize_info(module)
+        with suppress(FetchFailed, StoreError, MalformedData):
+            result = await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)
+            if result.body is not None:
+                info = version_and_time(parse_info(result.body))
+        return format_info(info)

@@ -1,0 +1,266 @@
+"""The files that this node uploads to peers: those verified by the checksum database, even if not yet committed.
+
+An `.info` is sent only for a version that has a proof, and is reduced to its Version and Time. A teammate that knows
+a file's hash can also get an unverified file.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
+from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info, version_and_time
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.version_list import sort_versions
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.transfer.sender import OpenFile
+from p2pmods.protocol.transfer.messages import MAX_METADATA, GetMetadata, MetadataBody, MetadataFiles
+from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
+from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.store.datadir import fs
+
+if TYPE_CHECKING:
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.proxy.fetch.cache_contents import LocalFiles
+    from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import StoredFile
+
+MAX_LISTED_VERSIONS: Final = 200  # Versions of one module in a response to a peer.
+
+
+class SharedFiles:
+    """Finds and opens the files that peers may download under one sharing policy.
+
+    `sumdb` has the cached proofs, including those fetched for peers, and looks up records anonymously.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        sumdb: PeerSumdbClient,
+        policy: SharingPolicy,
+        local_files: LocalFiles,
+        fetcher: Fetcher,
+        manifest_signer: ManifestSigner,
+    ) -> None:
+        self.signed_manifest = manifest_signer.signed_manifest
+        self.handle_conflict = manifest_signer.handle_conflict
+        self._store = store
+        self._sumdb = sumdb
+        self._policy = policy
+        self._local_files = local_files
+        self._fetcher = fetcher
+
+    def open_file(self, key: FileKey, sha256: str | None) -> OpenFile | None:
+        """Open a verified file that may be uploaded, or return None. The caller must close it.
+
+        If `sha256` is not None, the file must have that hash.
+        """
+        if not self._policy.may_ask(key.module.path):
+            return None
+        for stored in self._store.indexed_copies(key):
+            if self._policy.may_upload(stored) and sha256 in (None, stored.sha256):
+                try:
+                    return OpenFile(stored.size, stored.sha256, self._store.open_file(stored))
+                except StoreError:
+                    continue  # The file changed on disk. It is verified again if no other copy is found.
+        result = self._fetcher.get_uncommitted(key)
+        if result is None or sha256 not in (None, result.sha256) or not self._is_proven(result):
+            return None
+        return _open_result(result)
+
+    async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
+        """Open the `.mod` or zip with this hash, wherever it is on this machine, or return None.
+
+        The caller must close the file. A teammate gets it even if it is unverified. A peer in the public swarm gets
+        only files that are offered to everyone, and no other file is read on its behalf.
+        """
+        if not self._policy.may_ask(key.module.path):
+            return None
+        if not self._policy.is_public:
+            result = await self._fetcher.local_by_hash.find(key, h1)
+            return None if result is None else _open_result(result)
+        if not await trio.to_thread.run_sync(self._local_files.has_usable, key, h1):
+            return None
+        return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
+
+    def _open_offered(self, key: FileKey, h1: str) -> OpenFile | None:
+        files: list[StoredFile | FetchResult | None] = [
+            *self._store.indexed_copies(key),
+            self._fetcher.get_uncommitted(key),
+        ]
+        matching = (self.open_file(key, file.sha256) for file in files if file is not None and file.h1 == h1)
+        return next((opened for opened in matching if opened is not None), None)
+
+    async def _prove_and_open(self, key: FileKey, h1: str) -> OpenFile | None:
+        """Fetch the proof for a cached but unverified file, then open the file if it can now be offered."""
+        with trio.move_on_after(self._sumdb.limits.proof_timeout), suppress(SourceError, SumdbError):
+            await self._fetcher.attach_proof(key.module, await self._sumdb.start(key.module).wait())
+        return self._open_offered(key, h1)
+
+    def has_by_hash(self, key: FileKey, h1: str) -> bool:
+        """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
+        return self._policy.may_ask(key.module.path) and self._local_files.has_usable(key, h1)
+
+    async def reverify(self, module: ModuleVersion) -> bool:
+        """Verify again any files of `module` that changed on disk, and return whether there were any.
+
+        Files change, for example, when the store is copied or restored from a backup. Does nothing and returns False
+        if the version's proof is not cached.
+        """
+        changed = [key for kind in (FileKind.MOD, FileKind.ZIP) if self._has_changed(key := FileKey(module, kind))]
+        if self._sumdb.cached_proof(module) is None:
+            return False  # Without a cached proof, verifying would query the database with this user's settings.
+        for key in changed:
+            with suppress(FetchFailed, StoreError):
+                await self._fetcher.get(key, cached_only=True)
+        return bool(changed)
+
+    def _has_changed(self, key: FileKey) -> bool:
+        for stored in self._store.indexed_copies(key):
+            if self._policy.may_upload(stored):
+                try:
+                    os.close(self._store.open_file(stored))
+                except StoreError:
+                    return True
+        return False
+
+    def versions(self, path: str) -> list[str]:
+        """Return the highest MAX_LISTED_VERSIONS versions of a module whose `listed_kind` may be uploaded."""
+        if not self._policy.may_ask(path) or not self._policy.is_uploading:
+            return []
+        kind = listed_kind(path)
+        cached = (version for version, kinds in self._local_files.kinds_by_version(path).items() if kind in kinds)
+        highest = sort_versions(cached)[-MAX_LISTED_VERSIONS:]
+        if self._policy.is_team_module(path):
+            return highest  # The requester accepts only versions that have a signed manifest.
+        return [version for version in highest if self._may_upload(FileKey(ModuleVersion(path, version), kind))]
+
+    def _may_upload(self, key: FileKey) -> bool:
+        return any(map(self._policy.may_upload, self._store.indexed_copies(key)))
+
+    def cached_metadata(self, request: GetMetadata) -> MetadataBody | None:
+        """Return the cached `.info` and `.mod` that may be uploaded, or None if the requested one is missing."""
+        key = request.key
+        metadata = self._collect(key.module, request)
+        requested = metadata.files.info if key.kind is FileKind.INFO else metadata.files.mod
+        return metadata if requested is not None else None
+
+    async def fetch_metadata(self, request: GetMetadata) -> MetadataBody | None:
+        """Fetch the requested metadata anonymously from the upstream, then return it as if it were cached.
+
+        Returns None if the fetch fails or the connection is metered.
+        """
+        if self._policy.is_metered:
+            return None
+        key = request.key
+        proof = self._sumdb.start(key.module)  # In parallel with the file, because the peer needs both.
+        try:
+            await self._fetcher.get_for_peer(key)
+            with trio.move_on_after(self._sumdb.limits.proof_timeout):
+                found = await proof.wait()
+                if self._store.indexed_copies(key):  # Files in Go's module cache may be waiting for such a request.
+                    await self._fetcher.attach_proof(key.module, found)
+        except (FetchFailed, SourceError, SumdbError, StoreError):
+            return None
+        return self.cached_metadata(request)
+
+    def _collect(self, module: ModuleVersion, request: GetMetadata) -> MetadataBody:
+        mod = self._mod(module)
+        info = self._info(module) if mod is not None or self._sumdb.cached_proof(module) is not None else None
+        bundle = None
+        if mod is not None or info is not None:
+            bundle = self._sumdb.reply(
+                AskRecord(self._sumdb.name, module.path, module.version, request.tree, request.levels)
+            )
+        return MetadataBody(MetadataFiles(info, mod), bundle if isinstance(bundle, RecordBundle) else None)
+
+    def _mod(self, module: ModuleVersion) -> bytes | None:
+        key = FileKey(module, FileKind.MOD)
+        opened = self.open_file(key, None)
+        if opened is None:
+            return None
+        with opened:
+            if opened.size > MAX_METADATA:
+                return None
+            return opened.read(0, opened.size)
+
+    def info(self, module: ModuleVersion) -> bytes | None:
+        """Return an `.info` with only Version and Time, or None if neither the `.mod` nor the zip may be uploaded.
+
+        The Time cannot be verified.
+        """
+        files = [
+            stored
+            for kind in (FileKind.MOD, FileKind.ZIP)
+            for stored in self._store.indexed_copies(FileKey(module, kind))
+        ]
+        if not any(map(self._policy.may_upload, files)):
+            return None
+        return self._info(module) or format_info(synthesize_info(module))
+
+    def _info(self, module: ModuleVersion) -> bytes | None:
+        key = FileKey(module, FileKind.INFO)
+        data = self._read_metadata(key)
+        if data is None:
+            return None
+        try:
+            body = format_info(version_and_time(parse_info(data)))
+        except MalformedData:
+            return None
+        return body if len(body) <= MAX_METADATA else None
+
+    def _read_metadata(self, key: FileKey) -> bytes | None:
+        result = self._fetcher.get_uncommitted(key)
+        if result is not None:
+            return result.body
+        for stored in self._store.indexed_copies(key):
+            try:
+                return self._read(stored)
+            except (StoreError, OSError):
+                continue
+        return None
+
+    def _read(self, stored: StoredFile) -> bytes:
+        descriptor = self._store.open_file(stored)
+        try:
+            return fs.pread(descriptor, 0, stored.size)
+        finally:
+            os.close(descriptor)
+
+    def _is_proven(self, result: FetchResult) -> bool:
+        """Return whether the file was verified when it was ingested, or by a proof that has arrived since."""
+        if result.proven:
+            return True
+        proof = self._sumdb.cached_proof(result.key.module)
+        h1 = None if proof is None else {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(result.key.kind)
+        return h1 is not None and h1 == result.h1
+
+
+def public_files(
+    store: Store,
+    sumdb: PeerSumdbClient,
+    privacy: Privacy,
+    local_files: LocalFiles,
+    fetcher: Fetcher,
+    manifest_signer: ManifestSigner,
+) -> SharedFiles:
+    """Return the files that anyone may download, regardless of what this node's meshes currently share."""
+    policy = SharingPolicy(sumdb.name, privacy, is_public=True)
+    return SharedFiles(store, sumdb, policy, local_files, fetcher, manifest_signer)
+
+
+def _open_result(result: FetchResult) -> OpenFile:
+    if result.open is not None:
+        return OpenFile(result.size, result.sha256, result.open())
+    assert result.body is not None
+    return OpenFile(result.size, result.sha256, None, result.body)

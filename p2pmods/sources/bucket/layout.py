@@ -1,0 +1,45 @@
+"""The keys of a bucket's objects.
+
+They are the paths of the module proxy protocol, as in `DATA/modules`, so a web server in front of the bucket is a
+static GOPROXY. A module's file is at `FileKey.url_path`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.go.gomod.module import escape_path
+
+if TYPE_CHECKING:
+    from p2pmods.go.gomod.module import FileKey
+
+ID_KEY: Final = "p2pmods-bucket-id"  # the first object that a writer creates
+
+
+def file_key(key: FileKey) -> str:
+    """Return the key of a `.info`, `.mod` or `.zip` file."""
+    return key.url_path
+
+
+def alias_key(key: str) -> str:
+    """Return the key that Amazon S3 reads when the `go` command requests `key`.
+
+    `go` does not escape the `+` of `+incompatible`, and S3 reads a `+` in a URL as a space. So an S3 bucket has such
+    objects under both keys. Nodes escape the `+`, and ignore the keys with a space, which is invalid in a version.
+    """
+    return key.replace("+", " ")
+
+
+def versions_prefix(path: str) -> str:
+    """Return the prefix of the files of all versions of the module `path`."""
+    return f"{escape_path(path)}/@v/"
+
+
+def list_key(path: str) -> str:
+    """Return the key of a module's version list. Only a static proxy's clients read it; nodes list the files."""
+    return f"{versions_prefix(path)}list"
+
+
+def sumdb_key(database: str, endpoint: str) -> str:
+    """Return the key of a checksum database's `endpoint`, such as `latest`, `lookup/M@V` or `tile/8/0/001`."""
+    return f"sumdb/{database}/{endpoint}"

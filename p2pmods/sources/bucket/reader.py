@@ -1,0 +1,204 @@
+"""Reads from the bucket on behalf of builds, so that a slow or broken bucket costs them almost nothing.
+
+A read is normally fail-fast, because the upstream can deliver the file too: it gives up when the bucket makes no
+progress for a moment. The first failure opens a circuit breaker. Later reads then fail at once, while probes in the
+background find out when the bucket works again.
+
+A *last resort* read is for a caller that has no source left. It ignores the breaker and waits for a slow bucket. It
+fails at once only if an earlier one has timed out, so an unreachable bucket delays an offline build only once.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.request_context import is_command_offline
+from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.sources.bucket.client import BUCKET, NoPermission, TooLarge
+from p2pmods.sources.bucket.layout import ID_KEY
+from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
+from p2pmods.store.trust.evidence import Source, SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.sources.bucket.client import Bucket
+    from p2pmods.sources.upstream.sink import Sink, TransferListener
+
+MAX_MISSES: Final = 4096  # versions that are remembered as missing
+MAX_LISTED: Final = 500_000  # objects in one listing
+_PROBE_KEY: Final = "p2pmods-probe"  # No such object exists, and "not found" is a good answer.
+
+
+class BucketReader:
+    """Fail-fast and last-resort reads from `bucket`. They raise the same errors as its methods, and log them.
+
+    `problem` is the failure that opened the circuit breaker, or None while it is closed. `denial` is set while
+    the bucket denies even the objects that should exist. It leaves the breaker closed, because S3 also denies the
+    read of a missing object if the credentials may not list.
+    """
+
+    def __init__(self, bucket: Bucket, nursery: Tasks) -> None:
+        self.problem: SourceError | None = None
+        self.denial: NoPermission | None = None
+        self._readable_key = ID_KEY  # of the latest successful read
+        self._bucket = bucket
+        self._limits = bucket.limits
+        self._nursery = nursery
+        self._is_unreachable = False  # whether a last-resort read or a probe has timed out
+        self._is_confirming = False
+        self._probes = 0  # probes since the bucket was last stable
+        self._recovered_at = -math.inf
+        self._misses: BoundedDict[ModuleVersion, float] = BoundedDict(MAX_MISSES)
+        self._outage_log = FailureLog("failed to read from the bucket; using other sources", "the bucket works again")
+        self._permission_log = FailureLog("the bucket denied a read; treating the object as missing")
+        self._rejection_log = FailureLog("rejected an object from the bucket; using other sources")
+
+    def source(self) -> Source:
+        """Return the source of a file that has just been read. See `Source.shown_kind`."""
+        return Source(SourceKind.IMPORT, self._bucket.url, time.time())
+
+    async def get(self, key: str, limit: int, *, is_last_resort: bool = False) -> bytes:
+        """Return an object of at most `limit` bytes."""
+        sink = BytesSink()
+        await self.download(key, sink, limit, is_last_resort=is_last_resort)
+        return sink.getvalue()
+
+    async def download(
+        self, key: str, sink: Sink, limit: int, listener: TransferListener = NULL_LISTENER, *, is_last_resort: bool
+    ) -> None:
+        """Write an object of at most `limit` bytes to `sink`."""
+        try:
+            with self._attempt(is_last_resort=is_last_resort) as timeout:
+                await self._bucket.download(key, sink, limit, listener, timeout=timeout)
+        except TooLarge as error:
+            self.reject(key, error.reason)
+            raise
+        self.denial, self._readable_key = None, key
+        if not is_last_resort:  # A probe is not enough to announce a recovery, because it downloads nothing.
+            self._outage_log.succeeded(bucket=self._bucket.url)
+
+    async def names(self, prefix: str, is_wanted: Callable[[str], bool], *, is_last_resort: bool) -> list[str]:
+        """Return the rest of each key under `prefix` for which `is_wanted` is true."""
+        names: list[str] = []
+        count = 0
+        with self._attempt(is_last_resort=is_last_resort) as timeout, trio.move_on_after(self._limits.list_timeout):
+            async for page in self._bucket.pages(prefix, timeout=timeout):
+                names += (found.key.removeprefix(prefix) for found in page if is_wanted(found.key))
+                if (count := count + len(page)) > MAX_LISTED:
+                    break
+            else:
+                return names
+        raise Unavailable(BUCKET, f"gave up listing {printable(prefix)} after {count} objects")
+
+    def reject(self, key: str, reason: str) -> None:
+        """Log that an object has failed verification, and ask the writer, if any, to replace it."""
+        self._rejection_log.failed(reason, bucket=self._bucket.url, key=key)
+        self._bucket.on_damaged(key)
+
+    @contextmanager
+    def verifying(self, key: str) -> Iterator[Source]:
+        """Yield the source of an object that has just been read, and reject the object if the block finds it invalid.
+
+        Raises Refused. A refusal from another source, such as the cache, does not count against the object.
+        """
+        source = self.source()
+        try:
+            yield source
+        except (Refused, MalformedData) as error:
+            reason = error.reason if isinstance(error, Refused) else str(error)
+            if isinstance(error, MalformedData) or error.source == source.id:
+                self.reject(key, reason)
+            raise Refused(BUCKET, reason) from error
+
+    def record_miss(self, module: ModuleVersion) -> None:
+        """Record that the bucket lacks a version, so that its other files and its record cost no round trip."""
+        self._misses[module] = trio.current_time() + self._limits.miss_ttl
+
+    def lacks(self, module: ModuleVersion) -> bool:
+        """Return whether the version was missing a moment ago."""
+        return trio.current_time() < self._misses.get(module, -math.inf)
+
+    async def probe(self) -> None:
+        """Send one request, which logs a wrong setting early and gets credentials."""
+        await self._is_responsive()
+
+    async def _is_responsive(self) -> bool:
+        started = trio.current_time()
+        try:
+            with suppress(NotFound, NoPermission, TooLarge):
+                await self._bucket.get(_PROBE_KEY, 0)
+        except SourceError as error:
+            self._failed(error, started)
+            return False
+        self._is_unreachable = False
+        return trio.current_time() - started < self._limits.fail_fast_timeout
+
+    async def _wait_for_recovery(self) -> None:
+        """Probe until the bucket responds promptly, and close the breaker. A relapse continues the backoff."""
+        backoff = self._limits.probe_interval
+        if trio.current_time() > self._recovered_at + backoff.max_delay:
+            self._probes = 0
+        while self.problem is not None:
+            self._probes += 1
+            await trio.sleep(backoff.delay(self._probes))
+            if await self._is_responsive():
+                self.problem, self._recovered_at = None, trio.current_time()
+
+    @contextmanager
+    def _attempt(self, *, is_last_resort: bool) -> Iterator[float]:
+        """Raise if the read must not be tried. Otherwise yield the timeout for each step, and record the outcome."""
+        if is_command_offline():
+            raise Unavailable(BUCKET, "skipped because this command is in offline mode")
+        started = trio.current_time()
+        if self.problem is not None and (self._is_unreachable or not is_last_resort):
+            raise Unavailable(BUCKET, self.problem.reason, advice=self.problem.advice)
+        try:
+            yield self._limits.read_timeout if is_last_resort else self._limits.fail_fast_timeout
+        except (NotFound, TooLarge):
+            raise
+        except NoPermission as error:
+            # This is also S3's answer for a missing object if the credentials may read but not list.
+            self._permission_log.failed(error.reason, bucket=self._bucket.url, hint=error.advice)
+            if not self._is_confirming:
+                self._is_confirming = True
+                self._nursery.start_soon(self._confirm_denial, error)
+            raise
+        except SourceError as error:
+            self._failed(error, started if is_last_resort else math.inf)
+            raise
+
+    async def _confirm_denial(self, denial: NoPermission) -> None:
+        """Tell a missing permission from a missing object, by requesting objects that should exist."""
+        readable_key = self._readable_key
+        try:
+            for key in dict.fromkeys((readable_key, ID_KEY)):  # The first may have been deleted.
+                with suppress(NoPermission, NotFound):
+                    with suppress(TooLarge):
+                        await self._bucket.get(key, 0)
+                    self.denial = None
+                    return
+            if readable_key == self._readable_key:  # Otherwise a read has just succeeded.
+                self.denial = denial
+        except SourceError:
+            pass  # An outage says nothing about permissions.
+        finally:
+            self._is_confirming = False
+
+    def _failed(self, error: SourceError, waiting_since: float) -> None:
+        if self.problem is None:
+            self._nursery.start_soon(self._wait_for_recovery)
+        self.problem = error
+        self._is_unreachable |= trio.current_time() - waiting_since > self._limits.connect_timeout
+        self._outage_log.failed(
+            error.reason, bucket=self._bucket.url, **({"hint": error.advice} if error.advice else {})
+        )

@@ -1,0 +1,188 @@
+"""The choice of source for missing checksum database data: the upstream, then peers if it fails or is slow.
+
+A bucket is asked for a record before the upstream, because a record never changes. For anything else it comes after.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+import trio
+
+from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
+from p2pmods.base.errors import (
+    MalformedData,
+    NotFound,
+    P2pmodsError,
+    PeerError,
+    SourceError,
+    SumdbError,
+    SumdbSecurityError,
+    Unavailable,
+)
+from p2pmods.sources.sumdb_client.bucket_source import BucketLog
+from p2pmods.sources.sumdb_client.peer_source import PeerLog
+from p2pmods.sources.upstream.errors import Unresponsive
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.protocol.wire.sumdb_messages import RecordBundle
+    from p2pmods.sources.bucket.reader import BucketReader
+    from p2pmods.sources.sumdb_client.log import VerifiedLog
+    from p2pmods.sources.sumdb_client.peer_source import PeerSumdbSource
+    from p2pmods.sources.sumdb_client.upstream_source import LogSource
+
+
+T = TypeVar("T")
+
+
+class LogSources:
+    """Runs an operation against one source after another, and bans a peer that sends invalid data.
+
+    `peers` returns the current mesh. Without `privacy`, no module path is sent to peers or the bucket.
+    """
+
+    def __init__(
+        self,
+        log: VerifiedLog,
+        upstream: LogSource,
+        peers: Callable[[], PeerSumdbSource],
+        privacy: Privacy | None,
+        nursery: Tasks,
+        bucket: BucketReader | None = None,
+    ) -> None:
+        self._bucket = bucket
+        self._log = log
+        self._limits = log.limits
+        self._upstream = upstream
+        self._peers = peers
+        self._privacy = privacy
+        self._nursery = nursery
+
+    async def fetch(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
+        """Run `attempt`, which needs the record of `module` if that is given, against all sources in turn."""
+        bucket = self._bucket if self._may_share(module) else None
+        if bucket is not None and module is not None and not bucket.lacks(module):
+            with suppress(NoResult):
+                return await self._with_bucket(bucket, attempt, module, is_last_resort=False)
+        return await self._race(attempt, module, bucket)
+
+    async def _race(
+        self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, bucket: BucketReader | None
+    ) -> T:
+        """Run `attempt` against the upstream and then against peers, and return the first successful result.
+
+        This is a hedged request. Peers are tried once the upstream has failed or used up its head start, because a
+        dead uplink can take a long time to fail. "Not found" from the upstream is final, and so is a database that
+        contradicts itself. `bucket` is tried together with peers.
+
+        If no peer succeeds either, the upstream's error is raised, wrapped in Unavailable if any peer was tried. If
+        the upstream was only unresponsive and a client is waiting, it is instead tried again without failing fast.
+        """
+        tried_peers: list[str] = []
+        final = (NotFound, SumdbSecurityError)
+        attempts = [
+            # This attempt continues even if a peer wins, because later requests need to know whether the upstream is
+            # reachable.
+            Attempt(
+                partial(self.with_upstream, attempt),
+                self._limits.upstream_head_start,
+                final,
+                background=self._nursery,
+            ),
+            Attempt(partial(self._with_peers, attempt, module, tried_peers), final_errors=Exception),
+        ]
+        if bucket is not None:
+            with_bucket = partial(self._with_bucket, bucket, attempt, module, is_last_resort=True)
+            attempts.insert(1, Attempt(with_bucket, 0.0, final_errors=Exception))
+        try:
+            return await race(attempts, recoverable=Exception)
+        except NoResult:
+            raise Unavailable(self._log.name, "the node is shutting down") from None
+        except P2pmodsError as failure:
+            if isinstance(failure, Unresponsive) and has_waiting_client():
+                return await self.with_upstream(attempt, should_fail_fast=False)
+            if isinstance(failure, final) or not tried_peers:
+                raise
+            raise Unavailable(
+                self._log.name, f"{failure} (also tried {len(tried_peers)} peer{'s' * (len(tried_peers) > 1)})"
+            ) from failure
+
+    async def _with_bucket(
+        self,
+        bucket: BucketReader,
+        attempt: Callable[[LogSource], Awaitable[T]],
+        module: ModuleVersion | None,
+        *,
+        is_last_resort: bool,
+    ) -> T:
+        """Run `attempt` against the bucket. Raises NoResult if it cannot help, and SumdbSecurityError."""
+        source = BucketLog(bucket, self._log.name, is_last_resort)
+        try:
+            return await attempt(source)
+        except SumdbSecurityError:
+            raise
+        except (SumdbError, MalformedData) as error:
+            source.reject(module, str(error))
+        except SourceError:
+            pass
+        raise NoResult
+
+    async def _with_peers(
+        self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, tried_peers: list[str]
+    ) -> T:
+        if self._may_share(module):
+            tried_peers += (await self._peers().candidates(module))[: self._limits.max_peers]
+        for node_id in tried_peers:
+            try:
+                return await self.with_peer(node_id, attempt)
+            except PeerError as error:
+                self._peers().ban(error)
+            except SourceError:
+                pass  # This peer cannot help; try the next.
+        raise NoResult
+
+    async def with_upstream(
+        self, attempt: Callable[[LogSource], Awaitable[T]], *, should_fail_fast: bool = True
+    ) -> T:
+        """Run `attempt` against the upstream only.
+
+        With `should_fail_fast`, give up early on an unresponsive host so that peers can be tried.
+        """
+        with (
+            fail_fast(0.0 if should_fail_fast else math.inf),
+            timeout_unless_client_waits(self._limits.upstream_timeout),
+        ):
+            return await attempt(self._upstream)
+        raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream_timeout:g} seconds")
+
+    async def with_peer(
+        self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]], bundle: RecordBundle | None = None
+    ) -> T:
+        """Run `attempt` against one peer, which may already have sent `bundle`.
+
+        Raises PeerError if the peer's data fails verification. A timeout here is not the peer's fault, because the
+        attempt may be waiting for other work. The mesh times each of the peer's replies separately.
+        """
+        source = PeerLog(self._log, self._peers, node_id, bundle)
+        try:
+            with trio.fail_after(self._limits.peer_timeout):
+                return await attempt(source)
+        except trio.TooSlowError:
+            raise Unavailable(node_id, f"lookup timed out after {self._limits.peer_timeout:g} seconds") from None
+        except SumdbSecurityError:
+            raise
+        except (SumdbError, MalformedData) as error:
+            raise PeerError(node_id, f"sent an invalid proof: {error}") from error
+
+    def _may_share(self, module: ModuleVersion | None) -> bool:
+        return module is None or (self._privacy is not None and self._privacy.may_tell_peers(module.path))

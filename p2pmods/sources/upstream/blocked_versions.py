@@ -1,0 +1,220 @@
+"""Find out whether the upstream blocks a module version on purpose.
+
+The public mirror refuses known malware with a 403 whose body says so. Corporate proxies enforce a block list with 403
+or 451. A blocked version must not be downloaded from peers either. But the same statuses also occur for reasons that
+have nothing to do with the version, and then the node may still use its peers:
+
+- A proxy refuses everything, because it blocks a region or a login has expired. A *control request* detects this: as
+  in an experiment, it requests a harmless path, to see whether that is refused too.
+- The target of a redirect refuses, for example because a signed URL has expired.
+- A firewall refuses the Range header of a probe. A request without it detects this.
+
+Athens blocks a version with a 404. That cannot be distinguished from a deleted tag, so it is not a refusal.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.errors import NotFound
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
+from p2pmods.sources.upstream.errors import (
+    MalwareNotice,
+    MalwareRefusal,
+    PolicyRefusal,
+    RedirectRefused,
+    Unreachable,
+    UpstreamFailed,
+    UpstreamNotFound,
+)
+from p2pmods.sources.upstream.file_url import file_path
+from p2pmods.sources.upstream.limits import ResourceKind
+from p2pmods.sources.upstream.sink import BytesSink
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from p2pmods.go.gomod.goproxy import ProxyStep
+    from p2pmods.sources.upstream.proxy.client import ProxyClient
+    from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
+    from p2pmods.sources.upstream.proxy.response_classification import ResponseHead
+
+_POLICY_STATUSES: Final = (403, 451)
+_RANGE_STATUSES: Final = (*_POLICY_STATUSES, 400, 405, 416, 501)  # may be about a probe's Range header
+_DENIAL_STATUSES: Final = (401, 403, 407, 451)
+# The paths of control requests. They reveal nothing about the user, and no block list contains them.
+_SUMDB_CONTROL_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"
+_ZIP_CONTROL_PATH: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"
+
+
+class Availability(Enum):
+    """The result of a probe that was not refused."""
+
+    SERVED = auto()  # a proxy serves the zip
+    ABSENT = auto()  # no proxy has it, so `go` would turn to version control or fail
+    UNKNOWN = auto()  # the probe was skipped, or ended in a timeout, a server error or a failed login
+
+
+@dataclass(slots=True)
+class _ProbeMethod:
+    """The HTTP method for probing one proxy. `method` is None until a probe has succeeded there."""
+
+    method: bytes | None
+    detecting: trio.Lock
+    has_range: bool = True  # false once the proxy has rejected a range of a zip that it serves
+
+
+class PolicyClient:
+    """Probes the proxies in the GOPROXY list for zips, and classifies their refusals."""
+
+    def __init__(self, client: ProxyClient, steps: Sequence[ProxyStep]) -> None:
+        self._client = client
+        self._steps = steps
+        self._methods = {step.url: _ProbeMethod(None, trio.Lock()) for step in steps}
+
+    async def probe(
+        self, path: str, client_env: ClientEnvironment | None, *, corporate_only: bool, reads_body: bool = False
+    ) -> Availability:
+        """Probe the GOPROXY list for the zip at `path`, in the order that `go` uses.
+
+        With `corporate_only`, return UNKNOWN at the first proxy that is not a corporate proxy. Raises PolicyRefusal
+        if a proxy refuses the version on purpose, unless `go` would continue to a proxy that serves it, or to
+        `direct` or `off`. With `reads_body`, a zip counts as served only if its first byte arrives, because a captive
+        portal may answer a HEAD request as a proxy would.
+        """
+        result, refusal = Availability.ABSENT, None
+        for step in self._steps:
+            if step.kind == "direct":
+                return Availability.ABSENT if refusal else result
+            if step.url is None or (corporate_only and not await self._is_corporate(step.url, client_env)):
+                return Availability.UNKNOWN
+            try:
+                await self._probe_proxy(step.url, path, client_env, reads_body=reads_body)
+            except NotFound:
+                continue
+            except UpstreamFailed as error:
+                result, refusal = (
+                    Availability.UNKNOWN,
+                    await self.classify_refusal(error, step.url, client_env) or refusal,
+                )
+                if isinstance(refusal, MalwareRefusal) or not step.fall_through_any:
+                    break
+            else:
+                return Availability.SERVED
+        if refusal is not None:
+            raise refusal
+        return result
+
+    async def classify_refusal(
+        self, error: UpstreamFailed, base: str, client_env: ClientEnvironment | None
+    ) -> PolicyRefusal | None:
+        """Convert `error` from the proxy at `base` to a PolicyRefusal. Return None if it is not about the version."""
+        status = error.attempts[-1].status
+        if status not in _POLICY_STATUSES or isinstance(error, RedirectRefused):
+            return None
+        limits = self._client.limits
+        if isinstance(error, MalwareNotice):
+            with trio.move_on_after(limits.malware_control_timeout):
+                if isinstance(await self._control_request(base, _SUMDB_CONTROL_PATH, client_env), MalwareNotice):
+                    return None
+            return MalwareRefusal(error.source, error.reason, status=status)
+        # A corporate proxy may refuse all unknown modules (an allow list) or the checksum database, but not both. If
+        # a public proxy refuses unknown zips, it is refusing this whole network.
+        with trio.move_on_after(limits.probe_timeout):
+            for path in (
+                (_SUMDB_CONTROL_PATH, _ZIP_CONTROL_PATH)
+                if await self._is_corporate(base, client_env)
+                else (_ZIP_CONTROL_PATH,)
+            ):
+                failure = await self._control_request(base, path, client_env)
+                if failure is None or failure.attempts[-1].status not in (None, *_DENIAL_STATUSES):
+                    return PolicyRefusal(error.source, error.reason, status=status)
+        return None
+
+    async def _control_request(
+        self, base: str, path: str, client_env: ClientEnvironment | None
+    ) -> UpstreamFailed | None:
+        """Send a control request and return its error, or None if it succeeds."""
+        try:
+            await self._client.fetch(
+                base, path, ResourceKind.SUMDB, BytesSink(), has_fallback=True, client_env=client_env
+            )
+        except UpstreamFailed as error:
+            return error
+        return None
+
+    async def _is_corporate(self, base: str, client_env: ClientEnvironment | None) -> bool:
+        """Return whether the proxy is on an internal network or is used with credentials."""
+        try:
+            return await self._client.sends_credentials(base, client_env) or await self._client.is_internal(base)
+        except UpstreamFailed:
+            return False
+
+    async def _probe_proxy(
+        self, base: str, path: str, client_env: ClientEnvironment | None, *, reads_body: bool
+    ) -> None:
+        """Return normally if the proxy serves the zip at `path`. Otherwise raise UpstreamFailed."""
+        if base.startswith("file:"):
+            if not await trio.to_thread.run_sync(os.path.isfile, file_path(base, path), abandon_on_cancel=True):
+                raise UpstreamNotFound(base, "no such file")
+            return
+        state = self._methods[base]
+        if reads_body:
+            state = replace(state, method=b"GET")
+        if state.method is None:  # Detection takes two requests, so only one probe does it while the others wait.
+            with trio.move_on_after(self._client.limits.probe_detection_timeout) as scope:
+                async with state.detecting:
+                    if state.method is None:
+                        scope.deadline = math.inf
+                        await self._request(state, base, path, client_env)
+                        return
+        await self._request(state, base, path, client_env)
+
+    async def _request(self, state: _ProbeMethod, base: str, path: str, client_env: ClientEnvironment | None) -> None:
+        """Send a probe with the method that suits the proxy, and record which one that is. Raises UpstreamFailed.
+
+        A GET for the first byte is subject to the same rules as a download, so it is preferred. But a proxy that
+        ignores Range would respond with the whole zip, so it is probed with HEAD. Only a successful HEAD is trusted,
+        because many proxies do not implement the method, and the reason for a refusal is in the body. `go` sends no
+        Range header, so a refusal counts only if a GET without one is refused too.
+        """
+        head = None
+        if state.method != b"GET":
+            head = await self._successful_head(state, base, path, client_env)
+            if head is not None and (state.method == b"HEAD" or not head.has_ranges):
+                state.method = b"HEAD"
+                return
+        has_range = state.has_range
+        try:
+            first_byte = await self._client.probe_zip(base, path, b"GET", client_env, has_range=has_range)
+        except UpstreamFailed as error:
+            if not has_range or error.attempts[-1].status not in _RANGE_STATUSES or isinstance(error, MalwareNotice):
+                raise
+            await self._client.probe_zip(base, path, b"GET", client_env, has_range=False)
+            state.method, state.has_range = b"HEAD", False
+            return
+        if first_byte.status == 206:
+            state.method = b"GET"
+        elif state.method != b"HEAD":  # if HEAD has worked before, its failure this time was transient
+            state.method = b"GET" if head is None else b"HEAD"
+
+    async def _successful_head(
+        self, state: _ProbeMethod, base: str, path: str, client_env: ClientEnvironment | None
+    ) -> ResponseHead | None:
+        """Send a HEAD request and return the response, or None unless it shows that the zip exists.
+
+        Raises Unreachable.
+        """
+        try:
+            head = await self._client.probe_zip(base, path, b"HEAD", client_env, has_range=state.has_range)
+        except Unreachable:
+            raise
+        except UpstreamFailed:
+            return None
+        return None if head.headers.get("content-type", "").lower().startswith("text/html") else head

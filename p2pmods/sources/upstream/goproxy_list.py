@@ -1,0 +1,443 @@
+"""Try the entries of the GOPROXY list in the same order as the `go` command, and report the same error.
+
+Each entry is a `ProxyStep`: a proxy URL, `direct` (version control) or `off`. After a comma, the next entry is tried
+only if this one responded "not found"; after a pipe, it is tried after any error. Module paths that match GONOPROXY
+go straight to version control. The list can change while the node runs. Like a `go` command, a request keeps the
+list with which it started.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+import zlib
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.request_context import current_context, is_fail_fast
+from p2pmods.base.errors import NotFound, Refused, SourceError
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gomod.module import FileKey, escape_path, escape_version, unescape_path
+from p2pmods.sources.upstream.blocked_versions import Availability, PolicyClient
+from p2pmods.sources.upstream.errors import (
+    MalwareRefusal,
+    StepFailures,
+    Unresponsive,
+    UpstreamFailed,
+    UpstreamNotFound,
+    UpstreamRefused,
+    UpstreamUnavailable,
+)
+from p2pmods.sources.upstream.file_url import fetch_from_directory
+from p2pmods.sources.upstream.limits import RESOURCE_KINDS, ResourceKind
+from p2pmods.sources.upstream.prefix_search import LIST, current_probe
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_env_for
+from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
+from p2pmods.sources.upstream.sumdb import SumdbAccess
+from p2pmods.store.trust.evidence import Source, SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from p2pmods.config.privacy import Privacy, Route
+    from p2pmods.go.gomod.goproxy import ProxyStep
+    from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+    from p2pmods.sources.upstream.proxy.client import ProxyClient
+    from p2pmods.sources.upstream.proxy.hosts import HostStatistics
+    from p2pmods.sources.upstream.proxy.ranges import RemoteZip
+    from p2pmods.sources.upstream.vcs.client import VersionControl
+
+_VCS: Final = "version control"
+MAX_RECENT_FILES: Final = 64  # the number of files that `statistics` can list as being downloaded
+
+T = TypeVar("T")
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class UpstreamStatistics:
+    """A snapshot of the state of the upstream.
+
+    - `state` is `online`, `offline`, or `off` if the GOPROXY list is empty or starts with `off`.
+    - `is_captive` is true if there is probably a captive portal.
+    - `steps` are the entries of the GOPROXY list, without credentials.
+    - `last_success` is a Unix time, or None if no file has been received yet.
+    - `fetching` lists the files that are being downloaded or have just finished.
+    - `is_tried` is false if no request has been made yet, in which case `online` is only an assumption.
+    """
+
+    state: str
+    is_captive: bool
+    steps: tuple[str, ...]
+    last_success: float | None
+    hosts: tuple[HostStatistics, ...]
+    fetching: tuple[FileKey, ...] = ()
+    is_tried: bool = True
+
+
+class _Clients(NamedTuple):
+    """The clients that keep state about the proxies in `steps`."""
+
+    steps: tuple[ProxyStep, ...]
+    policy: PolicyClient
+    sumdb: SumdbAccess
+    anonymous_sumdb: SumdbAccess
+
+
+class Upstream:
+    """The client for the whole GOPROXY list. It treats `,`, `|`, `off`, `direct` and GONOPROXY as `go` does."""
+
+    def __init__(
+        self,
+        privacy: Privacy,
+        *,
+        client: ProxyClient,
+        vcs: VersionControl | None,
+        reachability: HostReachability,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._privacy = privacy
+        self._client = client
+        self._vcs = vcs
+        self._reachability = reachability
+        self._clock = clock
+        # The trio time at which each recent download ended, or infinity while it is in progress.
+        self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
+        self._clients = self._new_clients(privacy.upstream())
+
+    @property
+    def steps(self) -> tuple[ProxyStep, ...]:
+        """The current GOPROXY list. Thread-safe."""
+        return self._privacy.upstream()
+
+    @property
+    def id(self) -> str:
+        """A short name of the current list, under which its verdicts on versions are stored. Thread-safe."""
+        return f"{zlib.crc32(' '.join(step.redacted for step in self.steps).encode()):08x}"
+
+    def _new_clients(self, steps: tuple[ProxyStep, ...]) -> _Clients:
+        return _Clients(
+            steps,
+            PolicyClient(self._client, steps),
+            SumdbAccess(steps, self._get, self._reachability),
+            SumdbAccess(steps, partial(self._get, anonymous=True), self._reachability),
+        )
+
+    def _clients_for(self, steps: tuple[ProxyStep, ...]) -> _Clients:
+        """Return the clients for `steps`, which the caller has just read."""
+        if steps != self._clients.steps:
+            log.info("the upstream changed with GOPROXY", upstream=",".join(step.redacted for step in steps))
+            self._clients = self._new_clients(steps)
+            self.network_changed()  # The former proxies may have been unreachable.
+        return self._clients
+
+    async def fetch_file(
+        self,
+        key: FileKey,
+        sink: Sink,
+        accept: Callable[[Source], Awaitable[T]],
+        *,
+        anonymous: bool = False,
+        listener: TransferListener = NULL_LISTENER,
+        by_ranges: Callable[[RemoteZip], Awaitable[bool]] | None = None,
+    ) -> T:
+        """Download one immutable file into an empty sink, and return the result of `accept`. Raises UpstreamFailed.
+
+        If `accept` raises a SourceError, for example on a checksum mismatch, that counts as a failure of the entry
+        that delivered the file. Set `anonymous` when downloading on behalf of a peer: the request then goes only to
+        proxies that anyone may use, without the user's credentials. `listener` receives the progress of transfers
+        from a proxy. `by_ranges` is tried before each plain download from a proxy, and returns whether it has put the
+        zip into the sink.
+        """
+
+        async def from_proxy(step: ProxyStep) -> T:
+            sink.restart()
+            client_env = None if anonymous else client_env_for(key.module.path)
+            kind, path = RESOURCE_KINDS[key.kind], key.url_path
+            if by_ranges is not None and step.url is not None and not step.url.startswith("file:"):
+                remote = self._client.remote_zip(
+                    step.url, path, sink, listener, has_fallback=self._has_fallback(step), client_env=client_env
+                )
+                if await by_ranges(remote):
+                    return await _run_accept(accept, self._source(step))
+            await self._fetch(step, path, kind, sink, listener, anonymous=anonymous, client_env=client_env)
+            return await _run_accept(accept, self._source(step))
+
+        async def from_vcs(vcs: VersionControl) -> T:
+            if anonymous:
+                raise UpstreamRefused(
+                    _VCS, "not used on behalf of peers, because it may send this user's credentials"
+                )
+            sink.restart()
+            await vcs.fetch_file(key, sink)
+            return await _run_accept(accept, self._source(None))
+
+        self._finished_at[key] = math.inf
+        try:
+            return (await self._search(key.module.path, key.url_path, from_proxy, from_vcs))[0]
+        finally:
+            self._finished_at[key] = trio.current_time()
+
+    async def probe_zip(self, key: FileKey, *, corporate_only: bool, reads_body: bool = False) -> Availability:
+        """Check whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
+        path = key.module.path
+        route = self._privacy.route(path)
+        if self.is_forced_offline or not route.upstream or route.problem:
+            return Availability.UNKNOWN
+        if not route.uses_proxies:
+            return Availability.ABSENT
+        policy = self._clients_for(route.upstream).policy
+        return await policy.probe(
+            key.url_path, client_env_for(path), corporate_only=corporate_only, reads_body=reads_body
+        )
+
+    async def fetch_list(self, path: str) -> tuple[bytes, Source]:
+        """Return the body of `@v/list` and its source. Raises UpstreamFailed or InvalidPath."""
+        url = f"{escape_path(path)}/@v/list"
+        request = partial(self._get, path=url, kind=ResourceKind.LIST, client_env=client_env_for(path))
+        return await self._search(path, url, request, lambda vcs: vcs.versions(path))
+
+    async def fetch_latest(self, path: str) -> tuple[bytes, Source]:
+        """Return the `.info` for `@latest` and its source. Raises UpstreamFailed or InvalidPath.
+
+        The error is a NotFound if the upstream has no `@latest`, in which case the caller should use the version
+        list.
+        """
+        url = f"{escape_path(path)}/@latest"
+        request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))
+        return await self._search(path, url, request, lambda vcs: vcs.query(path, "latest"))
+
+    async def fetch_query(self, path: str, query: str) -> tuple[bytes, Source]:
+        """Return the `.info` for a branch, tag or commit hash, and its source.
+
+        Raises UpstreamFailed, InvalidPath or InvalidVersion.
+        """
+        url = f"{escape_path(path)}/@v/{escape_version(query)}.info"
+        request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))
+        return await self._search(path, url, request, lambda vcs: vcs.query(path, query))
+
+    async def fetch_sumdb(
+        self, name: str, endpoint: str, *, url: str | None = None, anonymous: bool = False
+    ) -> bytes:
+        """Return `endpoint` (`lookup/…`, `tile/…`, `latest` or `supported`) of the checksum database `name`.
+
+        The request goes to the first proxy that supports the database, or else to the database itself. If `url` (from
+        GOSUMDB) is given, it goes only there. Module paths in GONOPROXY are looked up at the database itself. See
+        `fetch_file` for `anonymous`. Raises UpstreamFailed.
+        """
+        if endpoint.startswith("lookup/"):
+            route = self._privacy.route(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
+            clients = self._clients_for(route.upstream)
+            url = url or (None if route.uses_proxies else f"https://{name}")
+        else:
+            clients = self._clients_for(self.steps)
+        return await (clients.anonymous_sumdb if anonymous else clients.sumdb).fetch(name, endpoint, url)
+
+    def on_suspicion(self, callback: Callable[[], None]) -> None:
+        """Set the function to call when the outage of a proxy or a Git host seems to begin."""
+        self._reachability.on_suspicion = callback
+
+    def on_offline(self, callback: Callable[[], None]) -> None:
+        """Set the function to call when no upstream host responds anymore."""
+        self._reachability.on_offline = callback
+
+    def on_online(self, callback: Callable[[], None]) -> None:
+        """Set the function to call when an upstream host responds again after the node was offline."""
+        self._reachability.on_online = callback
+
+    def network_changed(self) -> None:
+        """Reset the connections and circuit breakers; see `ProxyClient.network_changed`."""
+        self._client.network_changed()
+
+    @property
+    def is_forced_offline(self) -> bool:
+        """Whether the node, or the command that the calling task serves, is in offline mode."""
+        return self._reachability.is_forced_offline
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether requests are allowed but no upstream host responds."""
+        return self._reachability.is_offline and not self.is_forced_offline
+
+    @property
+    def is_offline(self) -> bool:
+        """Whether the upstream is unavailable for any reason: it is turned off, unreachable, or in offline mode."""
+        steps = self.steps
+        return (
+            _is_off(steps)
+            or (self._reachability.is_offline and steps == self._clients.steps)
+            or self.is_forced_offline
+        )
+
+    def statistics(self) -> UpstreamStatistics:
+        """Return a snapshot for the status report, the metrics and the dashboard."""
+        steps, hosts = self._clients_for(self.steps).steps, self._client.statistics()
+        successes = [host.last_success for host in hosts if host.last_success is not None]
+        state = "offline" if self._reachability.is_offline or self._ends_at_dead_proxy(steps) else "online"
+        if _is_off(steps):
+            state = "off"
+        return UpstreamStatistics(
+            state,
+            self._reachability.is_captive(now=trio.current_time()),
+            tuple(step.redacted for step in steps),
+            max(successes, default=None),
+            hosts,
+            tuple(
+                key
+                for key, ended in self._finished_at.items()
+                if trio.current_time() < ended + self._client.limits.recent_file_duration
+            ),
+            not self._reachability.is_untried,
+        )
+
+    def _ends_at_dead_proxy(self, steps: tuple[ProxyStep, ...]) -> bool:
+        """Return whether no request gets past the proxies that are down, even though other hosts may respond."""
+        for step in steps:
+            if step.url is None or not self._client.is_in_outage(step.url):
+                return False
+            if not step.fall_through_any:
+                break
+        return True
+
+    async def _search(
+        self,
+        path: str,
+        url: str,
+        from_proxy: Callable[[ProxyStep], Awaitable[T]],
+        from_vcs: Callable[[VersionControl], Awaitable[T]],
+    ) -> tuple[T, Source]:
+        """Try the GOPROXY list for `url`. A prefix probe stops where `go` would; see `prefix_search.py`."""
+        route = self._privacy.route(path)
+        if route.problem is not None and not self.is_forced_offline:
+            raise UpstreamRefused("upstream", route.problem.text, advice=route.problem.hint)
+        self._clients_for(route.upstream)
+        probe, steps = current_probe(url), [step for step in route.upstream if step.kind != "off"]
+        if probe is None or len(steps) < 2:
+            return await self._try_entries(route, from_proxy, from_vcs)
+
+        async def request(step: ProxyStep, other_path: str) -> bytes:
+            other = self._privacy.route(other_path)
+            if not other.uses_proxies or other.upstream != route.upstream:
+                raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
+            kind = ResourceKind.LIST if probe.endpoint == LIST else ResourceKind.INFO
+            return await self._get(
+                step, f"{escape_path(other_path)}/{probe.endpoint}", kind, client_env=client_env_for(other_path)
+            )
+
+        return await probe.walk(lambda step: self._try_entries(route, step, from_vcs), from_proxy, request, steps)
+
+    async def _try_entries(
+        self,
+        route: Route,
+        from_proxy: Callable[[ProxyStep], Awaitable[T]],
+        from_vcs: Callable[[VersionControl], Awaitable[T]],
+    ) -> tuple[T, Source]:
+        """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy."""
+        if self.is_forced_offline:
+            raise UpstreamUnavailable("upstream", self._reachability.offline_reason)
+        failures = StepFailures()
+        if not route.uses_proxies:
+            return await self._from_vcs(from_vcs)
+        for step in route.upstream:
+            try:
+                if step.kind == "direct":
+                    return await self._from_vcs(from_vcs)
+                if step.kind == "off":
+                    raise UpstreamNotFound("off", "module lookup disabled by GOPROXY=off")
+                result = await from_proxy(step)
+            except UpstreamFailed as error:
+                if isinstance(error, Unresponsive) and is_fail_fast():
+                    raise  # only a request that has waited for this entry may move on to the next
+                failures.add(error, direct=step.kind == "direct" and current_context().may_use_vcs)
+                if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
+                    break
+            else:
+                return result, self._source(step)
+        raise failures.error()
+
+    async def _from_vcs(self, fetch: Callable[[VersionControl], Awaitable[T]]) -> tuple[T, Source]:
+        if not current_context().may_use_vcs:
+            raise UpstreamNotFound(_VCS, "not used for this client")
+        if self._vcs is None:
+            raise UpstreamUnavailable(_VCS, "the `go` command is required but was not found")
+        result = await fetch(self._vcs)
+        return result, self._source(None)
+
+    def _has_fallback(self, step: ProxyStep) -> bool:
+        """Return whether another entry is tried after any failure of `step`."""
+        return step.fall_through_any and step != self._clients.steps[-1]
+
+    def _source(self, step: ProxyStep | None) -> Source:
+        """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
+        if step is None:
+            return Source(SourceKind.VCS, _VCS, self._clock())
+        return Source(SourceKind.UPSTREAM, step.redacted, self._clock())
+
+    async def _get(
+        self,
+        step: ProxyStep,
+        path: str,
+        kind: ResourceKind,
+        *,
+        anonymous: bool = False,
+        client_env: ClientEnvironment | None = None,
+    ) -> bytes:
+        sink = BytesSink()
+        await self._fetch(step, path, kind, sink, anonymous=anonymous, client_env=client_env)
+        return sink.getvalue()
+
+    async def _fetch(
+        self,
+        step: ProxyStep,
+        path: str,
+        kind: ResourceKind,
+        sink: Sink,
+        listener: TransferListener = NULL_LISTENER,
+        *,
+        anonymous: bool = False,
+        client_env: ClientEnvironment | None = None,
+    ) -> None:
+        assert step.url is not None
+        if not step.url.startswith("file:"):
+            try:
+                await self._client.fetch(
+                    step.url,
+                    path,
+                    kind,
+                    sink,
+                    listener,
+                    anonymous=anonymous,
+                    has_fallback=self._has_fallback(step),
+                    client_env=client_env,
+                )
+            except UpstreamRefused as error:
+                if anonymous or kind in (ResourceKind.LIST, ResourceKind.SUMDB):
+                    raise
+                raise (
+                    await self._clients.policy.classify_refusal(error, step.url, client_env) or error
+                ) from error.__cause__
+        elif anonymous:
+            raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
+        else:
+            await fetch_from_directory(step.redacted, path, kind, sink)
+
+
+def _is_off(steps: tuple[ProxyStep, ...]) -> bool:
+    return not steps or steps[0].kind == "off"
+
+
+async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:
+    """Call `accept`, and convert its SourceError into the corresponding UpstreamFailed."""
+    try:
+        return await accept(source)
+    except UpstreamFailed:
+        raise
+    except Refused as error:
+        raise UpstreamRefused(error.source, error.reason, advice=error.advice) from error
+    except SourceError as error:
+        raise UpstreamUnavailable(error.source, error.reason) from error

@@ -1,0 +1,84 @@
+"""The environment variables of a client command, used to download that command's private modules.
+
+Without a node, the `go` command runs Git in the user's shell, with its SSH agent, netrc, credential helpers and
+tokens. The node does the same for the requests in that command's session, but only for module paths that the user has
+marked private. A public path may have been chosen by an attacker, so nothing from the environment is used for it.
+
+Only the session holds a strong reference to the environment, so it is discarded when the session ends.
+"""
+
+from __future__ import annotations
+
+import os
+from functools import cached_property, partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import trio
+
+from p2pmods.base.concurrency.request_context import current_context
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.proxy.goauth import GoAuth
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from p2pmods.go.gomod.patterns import PathMatcher
+
+MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
+
+# The `go` command runs one download per processor.
+MAX_DOWNLOADS: Final = min(max(os.cpu_count() or 1, 4), 16)
+_numbers: Final = count(1)
+
+
+class ClientEnvironment:
+    """The environment of one client command. `private_paths` matches the paths that are private for it.
+
+    Instances compare by identity, because one client may have access to modules that another does not.
+    """
+
+    def __init__(self, environ: Mapping[str, str], private_paths: PathMatcher) -> None:
+        self.environ = environ
+        self._private_paths = private_paths
+        self.number = next(_numbers)
+        # Separate circuit breakers, because this client's proxies or prompts may fail or hang while others work.
+        self.reachability = HostReachability()
+        self.limiter = trio.CapacityLimiter(MAX_DOWNLOADS)
+        self.go_settings: Mapping[str, str] | None = None  # cached here by VersionControl after it has run `go env`
+
+    def __repr__(self) -> str:
+        return f"<ClientEnvironment {self.number}>"  # never reveal the variables
+
+    def applies_to(self, path: str) -> bool:
+        """Return whether this environment is used to download `path`, which the client must have marked private."""
+        return self._private_paths.matches(path)
+
+    @cached_property
+    def goauth(self) -> GoAuth:
+        """The client's credentials for module proxies."""
+        return GoAuth(self.environ, partial(GoSettings(self.environ).get, "GOAUTH"))
+
+
+def parse_environ(table: Any) -> dict[str, str]:
+    """Validate and return an environment received over the control API.
+
+    Raises ValueError, whose message never quotes the environment.
+    """
+    if not isinstance(table, dict) or not all(isinstance(value, str) for value in table.values()):
+        raise ValueError("environ must be an object with string values")
+    if any(not name or "=" in name or "\0" in name or "\0" in value for name, value in table.items()):
+        raise ValueError("environ contains an invalid variable")
+    try:
+        size = sum(len(f"{name}={value}".encode("utf-8", "surrogateescape")) + 1 for name, value in table.items())
+    except UnicodeEncodeError as error:
+        raise ValueError("environ contains an invalid variable") from error
+    if size > MAX_ENVIRON_SIZE:
+        raise ValueError(f"environ is larger than {MAX_ENVIRON_SIZE >> 20} MiB")
+    return table
+
+
+def client_env_for(path: str) -> ClientEnvironment | None:
+    """Return the environment of the client that the calling task serves if module `path` is private, else None."""
+    return cast("ClientEnvironment | None", current_context().client_env_for(path))

@@ -1,0 +1,200 @@
+"""Check whether an upstream host responds while other code, such as Git or a GOAUTH command, is waiting for it."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol, TypeVar
+
+import trio
+
+from p2pmods.base.concurrency.race import Attempt, race
+from p2pmods.base.concurrency.request_context import fail_fast, is_fail_fast
+from p2pmods.base.errors import printable
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed
+from p2pmods.sources.upstream.net.circuit_breaker import ROUTE_PREFIX, HostReachability
+from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
+from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
+from p2pmods.sources.upstream.net.streams import ConnectFailed, root_cause_message
+from p2pmods.sources.upstream.proxy.url import parse_request_url
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
+    from p2pmods.sources.upstream.limits import UpstreamLimits
+    from p2pmods.sources.upstream.proxy.pool import ConnectionPool
+    from p2pmods.sources.upstream.proxy.url import RequestUrl
+
+T = TypeVar("T")
+
+# Seconds for which a program may wait on a route before the node tests it. SSH servers penalize frequent tests.
+TEST_DELAY: Final = 0.6
+MAX_SILENT_ROUTES: Final = 64
+
+
+class Route(Protocol):
+    """The way by which an external program reaches a host; see `sources/upstream/vcs/routes.py`."""
+
+    @property
+    def name(self) -> str:
+        """The host, the port and any intermediary, without credentials."""
+
+    @property
+    def may_prompt(self) -> bool:
+        """Whether a test uses a client's credentials, and so must not be repeated in the background."""
+
+    async def test(self, watchdog: ConnectWatchdog) -> None:
+        """Open and close a connection under `watchdog`. Raises ConnectFailed or UpstreamFailed."""
+
+
+class HostChecker:
+    """Opens test connections to hosts, and reports the results to the circuit breakers that all requests share."""
+
+    def __init__(self, pool: ConnectionPool, reachability: HostReachability, limits: UpstreamLimits) -> None:
+        self._pool = pool
+        self._reachability = reachability
+        self._limits = limits
+        self._external_hosts: dict[str, RequestUrl] = {}  # keyed by `host:port`
+        self._silent_routes: BoundedDict[str, Route] = BoundedDict(MAX_SILENT_ROUTES)
+
+    @property
+    def external_hosts(self) -> Collection[str]:
+        """The hosts that have been passed to `run_external`, and the routes that did not respond."""
+        return [*self._external_hosts, *self._silent_routes]
+
+    def watchdog(self, url: RequestUrl, *, is_peer_controlled: bool = False) -> ConnectWatchdog:
+        """Return a watchdog for one connection attempt for a request to `url`.
+
+        With `is_peer_controlled`, a timeout is not recorded in the shared circuit breakers. Set it if a peer could
+        use the timeout to make the host look unreachable, for example by choosing a request that is redirected
+        elsewhere.
+        """
+        return self._watchdog(HostReachability() if is_peer_controlled else self._reachability, url.authority)
+
+    def _watchdog(self, reachability: HostReachability, host: str) -> ConnectWatchdog:
+        return ConnectWatchdog(
+            reachability,
+            host,
+            unresponsive_timeout=self._limits.unresponsive_timeout,
+            connect_timeout=self._limits.connect_timeout,
+        )
+
+    async def is_internal(self, url: RequestUrl) -> bool:
+        """Return whether `url` is known to be on an internal network."""
+        if self._pool.proxy_for(url) is not None:  # only the web proxy may be able to resolve the name
+            return is_internal_name(url.host) or is_internal_address(url.host)
+        if self._reachability.is_in_outage(url.authority):  # do not make the caller wait for DNS
+            return False
+        try:
+            return await self.watchdog(url).watch(partial(self._pool.is_internal, url))
+        except (OSError, ConnectTimeout):
+            return False
+
+    async def run_checked(self, url: RequestUrl, work: Callable[[], Awaitable[T]]) -> T:
+        """Run `work`, which may be blocked on the host of `url`, and return its result.
+
+        If it is slow, open a test connection, and raise Unresponsive if the host does not respond to that.
+        """
+        delay = min(
+            self._limits.unresponsive_timeout, self._test_delay(url.authority) if is_fail_fast() else math.inf
+        )
+        return await race([Attempt(work, delay), Attempt(partial(self._fail_if_unresponsive, url))])
+
+    async def run_external(self, host: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Like `run_checked`, for an external program that connects to `host` by itself.
+
+        If the host does not respond, later requests to it fail at once.
+        """
+        url, started = parse_request_url(f"https://{host}", "", {}), trio.current_time()
+        self._external_hosts[url.authority] = url
+        try:
+            return await self.run_checked(url, work)
+        except Unresponsive:
+            if not is_fail_fast():
+                self._reachability.failed(url.authority, started=started, now=trio.current_time())
+            raise
+
+    async def watch_route(self, route: Route, passed: trio.Event) -> None:
+        """Wait until a program has `passed` the route or a test connection gets a reply. Raises Unresponsive.
+
+        Call this only under `fail_fast`. A caller without another source lets the program decide when to give up.
+        """
+        key = ROUTE_PREFIX + route.name
+        attempts = [Attempt(passed.wait, self._test_delay(key)), Attempt(partial(self._test_route, route))]
+        started = trio.current_time()
+        try:
+            if not self._reachability.begin_attempt(key, now=started):
+                with suppress(ConnectTimeout):
+                    await self._watchdog(self._reachability, key).watch(partial(race, attempts))
+                    self._reachability.route_passed(key, elapsed=trio.current_time() - started)
+                    self._route_responded(key)
+                    return
+        finally:
+            if self._reachability.is_in_outage(key):  # The program may have ended first, so let a probe decide.
+                self._silent_routes[key] = route
+        raise Unresponsive("version control", f"{printable(route.name)} does not respond")
+
+    def _test_delay(self, host: str) -> float:
+        """Return the seconds before a fail-fast caller opens a test connection. An outage leaves no time to wait."""
+        is_outage = self._reachability.max_fail_fast_wait(host, now=trio.current_time()) < math.inf
+        return 0.0 if is_outage else TEST_DELAY
+
+    async def _test_route(self, route: Route) -> None:
+        """Return when a test connection has succeeded or was refused. Raises ConnectTimeout."""
+        try:
+            with fail_fast(math.inf):
+                await route.test(self._watchdog(HostReachability(), route.name))
+        except ConnectTimeout:
+            raise
+        except (ConnectFailed, UpstreamFailed):
+            pass
+
+    def _route_responded(self, key: str) -> None:
+        self._silent_routes.pop(key, None)
+        self._reachability.succeeded(key, now=trio.current_time())
+
+    async def probe(self, authority: str) -> None:
+        """Try to connect to one of the `external_hosts`, and record the result. Only a timeout counts as a
+        failure.
+        """
+        started = trio.current_time()
+        if (route := self._silent_routes.get(authority)) is not None:
+            if route.may_prompt:
+                del self._silent_routes[authority]
+            with suppress(ConnectTimeout):
+                await self._test_route(route)
+                self._route_responded(authority)
+            return
+        if authority not in self._external_hosts:  # The route has just responded.
+            return
+        try:
+            await self._try_connect(self._external_hosts[authority])
+        except Unresponsive:
+            self._reachability.failed(authority, started=started, now=trio.current_time())
+        else:
+            self._reachability.succeeded(authority, now=trio.current_time())
+
+    async def _fail_if_unresponsive(self, url: RequestUrl) -> NoReturn:
+        await self._try_connect(url)
+        await trio.sleep_forever()
+
+    async def _try_connect(self, url: RequestUrl) -> None:
+        """Connect to the host, and raise Unresponsive if it does not respond.
+
+        Other failures are ignored. For example, the external program may trust a certificate that the node does not.
+        """
+        try:
+            connection = await self._pool.connect(url, self.watchdog(url))
+        except ConnectTimeout as error:
+            raise unresponsive_error(url, error) from error
+        except (ConnectFailed, UpstreamFailed):
+            pass
+        else:
+            self._pool.release(url, connection)
+
+
+def unresponsive_error(url: RequestUrl, error: ConnectTimeout) -> Unresponsive:
+    """Convert a ConnectTimeout into the corresponding upstream error."""
+    return Unresponsive(url.name, printable(root_cause_message(error)))

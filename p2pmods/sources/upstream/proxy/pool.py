@@ -1,0 +1,291 @@
+"""The pool of connections to upstreams, which are either direct or go through a web proxy."""
+
+from __future__ import annotations
+
+import socket
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+import trio
+
+from p2pmods.base.concurrency.race import Attempt, race
+from p2pmods.base.concurrency.request_context import is_fail_fast
+from p2pmods.base.errors import printable
+from p2pmods.go.gomod.server_url import Url, parse_url
+from p2pmods.sources.upstream.errors import Unreachable, UpstreamRefused
+from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
+from p2pmods.sources.upstream.net.dial import NameResolver, dial
+from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
+from p2pmods.sources.upstream.net.socks import connect_through
+from p2pmods.sources.upstream.net.streams import (
+    ConnectFailed,
+    ConnectionLost,
+    Stream,
+    TcpStream,
+    TlsStream,
+    root_cause_message,
+)
+from p2pmods.sources.upstream.net.tls import client_context
+from p2pmods.sources.upstream.net.web_proxy import WebProxies, read_web_proxies
+from p2pmods.sources.upstream.proxy.goauth import basic_auth
+from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
+from p2pmods.sources.upstream.proxy.response_classification import THROTTLING_STATUSES, ResponseHead
+from p2pmods.sources.upstream.proxy.url import RequestUrl, split_host
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Mapping
+
+    from p2pmods.sources.upstream.proxy.hosts import UpstreamHost
+
+_SCHEMES: Final = ("http", "https")  # the schemes that an upstream may use
+_Response = tuple[UpstreamConnection, ResponseHead]
+_PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
+
+
+class ConnectionPool:
+    """Opens and pools connections. The trusted certificates and the web proxies are taken from `environ`."""
+
+    def __init__(self, environ: Mapping[str, str], idle_timeout: float) -> None:
+        self._idle_timeout = idle_timeout
+        self._environ = environ
+        self._proxies: WebProxies = read_web_proxies(environ)
+        self._resolver = NameResolver()
+        self._context: ssl.SSLContext | None = None
+        self._idle: dict[tuple[str, str], list[UpstreamConnection]] = {}
+        self._is_closed = False
+
+    def proxy_for(self, url: RequestUrl) -> str | None:
+        """Return the URL of the web proxy for `url`, or None."""
+        return self._proxies.proxy_for(url.scheme, url.host, url.port)
+
+    def forwarding_proxy_for(self, url: RequestUrl) -> str | None:
+        """Return the web proxy that receives the request itself instead of tunneling it, or None.
+
+        This is the case only for plain HTTP through a proxy that is not SOCKS.
+        """
+        via = self.proxy_for(url) if url.scheme == "http" else None
+        return None if via is None or via.lower().startswith("socks5") else via
+
+    def sends_no_proxy_password(self, url: RequestUrl) -> bool:
+        """Return whether `url` can be reached without sending a password to a web proxy."""
+        via = self.proxy_for(url)
+        try:
+            return via is None or not _parse_proxy_url(via)[1].user
+        except ValueError:
+            return False
+
+    async def is_internal(self, url: RequestUrl) -> bool:
+        """Return whether `url` is on an internal network. Raises OSError if the name cannot be resolved locally."""
+        if is_internal_name(url.host):
+            return True
+        return any(map(is_internal_address, await self._resolver.resolve(url.host)))
+
+    async def acquire(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
+        """Return a connection for `send_request`: an idle one if possible, or else a new one from `connect`."""
+        return self._take_idle(url) or await self.connect(url, watchdog)
+
+    async def send_request(
+        self,
+        connection: UpstreamConnection,
+        url: RequestUrl,
+        request: bytes,
+        watchdog: ConnectWatchdog,
+        host: UpstreamHost,
+    ) -> _Response:
+        """Send a complete request, and return the connection that was used and the response head.
+
+        The caller must `release` that connection. The other end of an idle connection may be gone, so if a reused
+        `connection` is slow to respond, a hedged request on a new connection races it. Raises ConnectionLost and the
+        errors of `connect`.
+        """
+        if connection.is_new:
+            return await _send_or_close(connection, request)
+        started = trio.current_time()
+
+        async def on_idle() -> _Response | ConnectTimeout:
+            return await _send_or_close(connection, request)
+
+        async def on_new() -> _Response | ConnectTimeout:
+            try:
+                async with host.hedge_limiter:
+                    response = await _send_or_close(await self.connect(url, watchdog), request)
+            except ConnectTimeout as timeout:
+                if is_fail_fast():
+                    return timeout  # neither connection has shown any sign of life
+                raise
+            if response[1].status in THROTTLING_STATUSES:  # this says nothing about the reused connection
+                response[0].close()
+                raise ConnectionLost(f"server returned HTTP {response[1].status}")
+            return response
+
+        first = await race(
+            [Attempt(on_idle, host.hedge_delay), Attempt(on_new)],
+            recoverable=Exception,
+            close=lambda result: None if isinstance(result, ConnectTimeout) else result[0].close(),
+        )
+        if isinstance(first, ConnectTimeout):
+            raise first
+        host.update_hedge_delay(trio.current_time() - started, reused_won=first[0] is connection)
+        return first
+
+    def _take_idle(self, url: RequestUrl) -> UpstreamConnection | None:
+        idle = self._idle.get((url.scheme, url.authority), [])
+        while idle:
+            connection = idle.pop()
+            if trio.current_time() - connection.idle_since < self._idle_timeout and connection.is_quiet():
+                return connection
+            connection.close()
+        return None
+
+    async def connect(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
+        """Open a new connection under `watchdog`. The caller must `release` it.
+
+        Raises ConnectFailed, or Unreachable or UpstreamRefused if the settings are unusable.
+        """
+        return UpstreamConnection(await self.open_stream(url, watchdog))
+
+    async def open_stream(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
+        """Like `connect`, for a caller that speaks HTTP itself and closes the stream."""
+        try:
+            return await watchdog.watch(partial(self._open, url, watchdog), close=lambda stream: stream.close())
+        except (OSError, ConnectionLost) as error:
+            raise ConnectFailed(root_cause_message(error)) from error
+
+    def release(self, url: RequestUrl, connection: UpstreamConnection) -> None:
+        """Return a connection to the pool after its request has finished or was abandoned."""
+        self.close_stale()
+        if self._is_closed or not connection.is_reusable:
+            connection.close()
+            return
+        connection.idle_since = trio.current_time()
+        self._idle.setdefault((url.scheme, url.authority), []).append(connection)
+
+    def close_stale(self) -> None:
+        """Close the connections that have been idle for too long to be used again."""
+        for idle in self._idle.values():  # each list is ordered by idle_since
+            while idle and trio.current_time() - idle[0].idle_since >= self._idle_timeout:
+                idle.pop(0).close()
+
+    def close_idle(self, authority: str) -> None:
+        """Close the idle connections to a host that could not be reached."""
+        for scheme in _SCHEMES:
+            for connection in self._idle.pop((scheme, authority), []):
+                connection.close()
+
+    def network_changed(self) -> None:
+        """Clear the DNS cache and close all idle connections, whose local address may no longer exist."""
+        self._resolver = NameResolver()
+        for idle in self._idle.values():
+            for connection in idle:
+                connection.close()
+        self._idle.clear()
+
+    def close(self) -> None:
+        """Close all idle connections now, and the others when they are released."""
+        self._is_closed = True
+        self.network_changed()
+
+    async def _open(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
+        via = self.proxy_for(url)
+        if via is None:
+            stream = await self._dial(url.host, url.port, watchdog)
+        else:
+            stream = await self._dial_proxy(via, url, watchdog)
+        watchdog.step_done()
+        return await self._start_tls(stream, url, url.host) if url.scheme == "https" else stream
+
+    async def _dial(self, host: str, port: int, watchdog: ConnectWatchdog) -> Stream:
+        addresses = await self._resolver.resolve(host)
+        watchdog.step_done(by_host=False)
+        stream = await dial(addresses, port)
+        return TcpStream(socket.socket(fileno=stream.socket.detach()))
+
+    async def _dial_proxy(self, via: str, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
+        """Return a stream to the web proxy `via`. For HTTPS or SOCKS, the stream is a tunnel to `url`."""
+        try:
+            scheme, parts = _parse_proxy_url(via)
+            host, port = split_host(parts.host)
+        except ValueError as error:
+            raise UpstreamRefused(url.name, f"invalid HTTP_PROXY or HTTPS_PROXY: {error}") from error
+        stream = await self._dial(host, port or _PROXY_PORTS[scheme], watchdog)
+        watchdog.step_done(by_host=False)
+        if scheme.startswith("socks5"):
+            try:
+                await connect_through(stream, url.host, url.port, _parse_userinfo(parts.user))
+            except BaseException:
+                stream.close()
+                raise
+            return stream
+        if scheme == "https":
+            stream = await self._start_tls(stream, url, host)
+        if url.scheme == "https":
+            await _tunnel(stream, url, proxy_authorization(via))
+        return stream
+
+    async def _start_tls(self, stream: Stream, url: RequestUrl, host: str) -> Stream:
+        try:
+            context = self._tls_context(url.name)
+            # Like crypto/tls, drop a trailing dot, which names in certificates do not have.
+            secured = TlsStream(stream, context, host.rstrip("."))
+            await secured.handshake()
+        except BaseException:
+            stream.close()
+            raise
+        return secured
+
+    def _tls_context(self, name: str) -> ssl.SSLContext:
+        if self._context is None:
+            try:
+                self._context = client_context(self._environ, ["http/1.1"])
+            except OSError as error:
+                raise Unreachable(
+                    name, f"cannot read SSL_CERT_FILE or SSL_CERT_DIR: {printable(str(error))}"
+                ) from error
+        return self._context
+
+
+async def _send_or_close(connection: UpstreamConnection, request: bytes) -> _Response:
+    """Send `request`, and return the connection and the response head. Close the connection on any error."""
+    try:
+        return connection, await connection.send_request(request)
+    except BaseException:
+        connection.close()
+        raise
+
+
+def _parse_proxy_url(via: str) -> tuple[str, Url]:
+    """Return the scheme and the other parts of a web proxy's URL. Raises ValueError."""
+    scheme, _, rest = via.partition("://")
+    if scheme.lower() not in _PROXY_PORTS:
+        raise ValueError("scheme must be http, https, socks5 or socks5h")
+    return scheme.lower(), parse_url(f"http://{rest}")
+
+
+def _parse_userinfo(user: str) -> tuple[str, str] | None:
+    """Return the username and password in the userinfo part of a URL, or None if it is empty."""
+    login, _, password = user.partition(":")
+    return (unquote(login), unquote(password)) if user else None
+
+
+def proxy_authorization(via: str) -> bytes:
+    """Return the Proxy-Authorization header line for the credentials in a web proxy's URL, or b"" if it has none."""
+    login = _parse_userinfo(_parse_proxy_url(via)[1].user)
+    return b"" if login is None else f"Proxy-Authorization: {basic_auth(*login)}\r\n".encode("ascii")
+
+
+async def _tunnel(stream: Stream, url: RequestUrl, authorization: bytes) -> None:
+    """Ask the web proxy to connect `stream` to `url`, with CONNECT. Raises ConnectFailed or ConnectionLost."""
+    connection = UpstreamConnection(stream)
+    target = url.authority.encode("ascii")
+    try:
+        head = await connection.send_request(
+            b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (target, target, authorization)
+        )
+        if not 200 <= head.status < 300:
+            raise ConnectFailed(f"the HTTP proxy rejected CONNECT with status {head.status}")
+    except BaseException:
+        connection.close()
+        raise
+    connection.close_parser()

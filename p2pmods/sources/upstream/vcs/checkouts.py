@@ -1,0 +1,159 @@
+"""Temporary directories in which the `go` command runs. Requests for one module path share one for a short time."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.sources.upstream.errors import UpstreamUnavailable
+from p2pmods.store.datadir.fs import remove_tree
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+_PREFIX: Final = "vcs-"
+
+
+@dataclass(slots=True, eq=False)
+class Checkout:
+    """The temporary directory for one module path.
+
+    `is_tainted` means that it must not be reused, because a run was killed in it or downloaded content that must not
+    be served. For `owner`, see `Checkouts.use`.
+    """
+
+    path: str
+    directory: Path
+    owner: int = 0
+    users: int = 0
+    idle_since: float = 0.0
+    is_tainted: bool = False
+    lock: trio.Lock = field(default_factory=trio.Lock)
+
+    @property
+    def work_dir(self) -> Path:
+        """The working directory for the `go` command. It is empty, so that no project's go.mod is found."""
+        return self.directory / "empty"
+
+    @property
+    def downloads(self) -> Path:
+        return self.directory / "mod" / "cache" / "download"
+
+
+class Checkouts:
+    """A cache of checkouts, since the `.mod` and the zip of a version are often requested soon after its `.info`.
+
+    It keeps at most `max_idle` idle checkouts, each for `idle_timeout` seconds.
+    """
+
+    def __init__(self, parent: Path, *, idle_timeout: float, max_idle: int) -> None:
+        """`parent` must not be shared, because the first use deletes whatever an earlier process left there."""
+        self._parent = parent
+        self._idle_timeout = idle_timeout
+        self._max_idle = max_idle
+        self._checkouts: dict[tuple[str, int], Checkout] = {}  # keyed by module path and owner
+        self._tainted: list[Checkout] = []
+        self._sweep_lock = trio.Lock()
+        self._swept = False
+
+    @asynccontextmanager
+    async def use(self, path: str, owner: int = 0) -> AsyncIterator[Checkout]:
+        """Lock and yield the checkout for module `path`. Raises UpstreamUnavailable.
+
+        `owner` is the number of the ClientEnvironment in which its programs run, or 0 for the node's own. With
+        different credentials, the same path may lead to a different repository.
+        """
+        await self._sweep()
+        checkout = await self._acquire(path, owner)
+        try:
+            yield checkout
+        finally:
+            checkout.lock.release()
+            self._drop_user(checkout)
+            with trio.CancelScope(shield=True):
+                await self.expire()
+
+    async def _acquire(self, path: str, owner: int) -> Checkout:
+        while True:
+            checkout = self._checkouts.get((path, owner))
+            if checkout is None or checkout.is_tainted:
+                checkout = self._checkouts[path, owner] = Checkout(path, self._make_directory(), owner)
+            checkout.users += 1
+            try:
+                await checkout.lock.acquire()
+            except BaseException:
+                self._drop_user(checkout)
+                raise
+            if not checkout.is_tainted:
+                return checkout
+            checkout.lock.release()
+            self._drop_user(checkout)
+
+    def _drop_user(self, checkout: Checkout) -> None:
+        checkout.users -= 1
+        checkout.idle_since = trio.current_time()
+        if checkout.is_tainted and not checkout.users:
+            self._tainted.append(checkout)
+
+    def _make_directory(self) -> Path:
+        try:
+            return make_directory(self._parent)
+        except OSError as error:
+            raise UpstreamUnavailable(
+                str(self._parent), f"cannot create a checkout directory: {error.strerror}"
+            ) from error
+
+    async def _sweep(self) -> None:
+        async with self._sweep_lock:
+            if not self._swept:
+                await trio.to_thread.run_sync(sweep, self._parent)
+                self._swept = True
+
+    async def expire(self) -> None:
+        """Remove the checkouts that are tainted, have been idle for too long, or exceed `max_idle`."""
+        now = trio.current_time()
+        idle = sorted((c for c in self._checkouts.values() if not c.users), key=lambda c: c.idle_since)
+        excess = max(len(idle) - self._max_idle, 0)
+        tainted, self._tainted = self._tainted, []
+        await self._remove(
+            tainted + idle[:excess] + [c for c in idle[excess:] if now - c.idle_since >= self._idle_timeout]
+        )
+
+    def next_expiry(self) -> float:
+        """Return the trio time at which the next checkout expires, or infinity if none is idle."""
+        return min(
+            (c.idle_since + self._idle_timeout for c in self._checkouts.values() if not c.users), default=float("inf")
+        )
+
+    async def aclose(self) -> None:
+        """Remove all checkouts, even those in use."""
+        await self._remove(list(self._checkouts.values()))
+
+    async def _remove(self, checkouts: list[Checkout]) -> None:
+        for checkout in checkouts:
+            key = checkout.path, checkout.owner
+            if self._checkouts.get(key) is checkout:
+                del self._checkouts[key]
+        with trio.CancelScope(shield=True):
+            for checkout in checkouts:
+                await trio.to_thread.run_sync(remove_tree, checkout.directory)
+
+
+def make_directory(parent: Path) -> Path:
+    """Create a directory under `parent` with the subdirectories that `go_environment` needs. Raises OSError."""
+    parent.mkdir(parents=True, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
+    for name in ("empty", "tmp", "mod", "gp", "c"):
+        (directory / name).mkdir()
+    return directory
+
+
+def sweep(parent: Path) -> None:
+    """Remove checkouts that a killed process left behind."""
+    for directory in parent.glob(f"{_PREFIX}*"):
+        remove_tree(directory)

@@ -1,0 +1,422 @@
+"""Download modules from version control by running the `go` command, which defines how their files are built."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import re
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.race import Attempt, race
+from p2pmods.base.concurrency.request_context import fail_fast_timeout, is_fail_fast
+from p2pmods.base.concurrency.subprocesses import Completed, LimitExceeded, run_bounded
+from p2pmods.base.errors import MalformedData, UserError
+from p2pmods.base.system.files import open_for_reading
+from p2pmods.go.gocmd.run_go import go_in_goroot
+from p2pmods.go.gomod.info import Info, format_info
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.paths import check_path
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.go.gomod.version_list import format_list
+from p2pmods.sources.upstream.errors import (
+    Unreachable,
+    Unresponsive,
+    UpstreamFailed,
+    UpstreamRefused,
+    UpstreamUnavailable,
+)
+from p2pmods.sources.upstream.limits import ResourceKind
+from p2pmods.sources.upstream.proxy.client_env import MAX_DOWNLOADS, ClientEnvironment, client_env_for
+from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
+from p2pmods.sources.upstream.vcs.env import (
+    client_go_environment,
+    go_environment,
+    read_git_http_config,
+    read_go_settings,
+    toolchain_environment,
+)
+from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
+from p2pmods.sources.upstream.vcs.routes import RouteFinder
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+
+    from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+    from p2pmods.sources.upstream.proxy.host_liveness import HostChecker
+    from p2pmods.sources.upstream.sink import Sink
+
+_MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository
+_READ_SIZE: Final = 1 << 20
+_NO_GO: Final = "the `go` command is required but was not found"
+SLOW_RUN_LOG_DELAY: Final = 30.0  # seconds after which a run of the `go` command is logged as slow
+
+T = TypeVar("T")
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class VcsLimits:
+    """The limits for downloads from version control. Times are in seconds."""
+
+    run_timeout: float = 600.0  # for one run of `go`, including a clone, while no client is waiting
+    # In the node's own environment. Each client environment has its own limit.
+    max_concurrent_runs: int = MAX_DOWNLOADS
+    checkout_idle_timeout: float = 60.0
+    max_idle_checkouts: int = 6
+
+
+@dataclass(frozen=True, slots=True)
+class _GoCommand:
+    """A `go` executable, and overrides for its usual environment."""
+
+    command: Path
+    environ: Mapping[str, str]
+
+
+class VersionControl:
+    """Downloads module files by running `go` in temporary directories under `temp_dir`, which must not be shared.
+
+    No zip is built for a `.mod` or `.info` request, and consecutive requests for one module path share a checkout. A
+    module that is private to the requesting client is downloaded in that client's environment, with the `go` command
+    found there. The methods raise UpstreamFailed or InvalidPath.
+    """
+
+    def __init__(
+        self,
+        go: Path | None,
+        temp_dir: Path,
+        *,
+        reachability: HostReachability,
+        limits: VcsLimits,
+        hosts: InternalHostGuard | None = None,
+        vcs_credentials: bool = False,
+        environ: Mapping[str, str] | None = None,
+        extra_env: Mapping[str, str] | None = None,
+        settings: Callable[[Mapping[str, str]], Mapping[str, str]] = read_go_settings,
+        host_checker: HostChecker | None = None,
+    ) -> None:
+        """`go` is the node's own `go` command, or None if there is none.
+
+        `vcs_credentials` lets the runs in the node's own environment use the user's credentials. `settings` reads
+        Go's settings from an environment. It is called in a thread, once per environment. `host_checker` detects an
+        unresponsive host, which Git would wait a long time for.
+        """
+        self._go = go
+        self._reachability = reachability
+        self._limits = limits
+        self._environ = os.environ if environ is None else environ
+        self._host_guard = hosts or InternalHostGuard(environ=self._environ)
+        self._may_use_credentials = vcs_credentials
+        self._extra_env = extra_env
+        self._read_go_settings = settings
+        self.node_url: Callable[[], str] = str  # set by the node, whose module proxy serves toolchains
+        self._host_checker = host_checker
+        self._settings: Mapping[str, str] | None = None
+        self._git_http: tuple[tuple[str, str], ...] = ()
+        self._limiter = trio.CapacityLimiter(self._limits.max_concurrent_runs)
+        self._checkouts = Checkouts(
+            temp_dir, idle_timeout=self._limits.checkout_idle_timeout, max_idle=self._limits.max_idle_checkouts
+        )
+        self.runs = 0  # how many times the `go` command has been run; read only by tests and simulations
+        self._run_started_at: dict[Checkout, float] = {}  # for the runs in progress
+
+    async def fetch_file(self, key: FileKey, sink: Sink) -> None:
+        """Download one file of a module version into an empty sink."""
+        module = str(key.module)
+        async with self._checkout(key.module.path) as (checkout, client_env):
+            file = checkout.downloads / key.url_path
+            if not file.is_file():
+                arguments = ["mod", "download", "-json"] if key.kind is FileKind.ZIP else ["list", "-m", "-json"]
+                try:
+                    await self._run(checkout, client_env, [*arguments, module])
+                except NeedsNewerGo as error:
+                    newer = self._newer_go(error.needed, key.module.path, await self._read_settings(client_env))
+                    if newer is None:
+                        raise
+                    await self._run(checkout, client_env, [*arguments, module], newer)
+            await self._copy_to_sink(file, ResourceKind[key.kind.name], sink)
+
+    async def versions(self, path: str) -> bytes:
+        """Return the body of `@v/list`, including retracted versions."""
+        output = await self._go_list(path, "latest", "-versions", "-retracted")
+        versions = output.get("Versions") or []
+        if not isinstance(versions, list) or not all(isinstance(version, str) for version in versions):
+            raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: invalid Versions field")
+        return format_list(versions)
+
+    async def query(self, path: str, query: str) -> bytes:
+        """Return the `.info` for `latest`, a branch, a tag or a commit hash."""
+        output = await self._go_list(path, query)
+        version, time, origin = output.get("Version"), output.get("Time"), output.get("Origin")
+        try:
+            return format_info(Info(str(version or ""), time, origin))
+        except (MalformedData, TypeError) as error:
+            raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Remove expired checkouts until canceled, and then remove all of them."""
+        task_status.started()
+        try:
+            while True:
+                await trio.sleep_until(
+                    min(self._checkouts.next_expiry(), trio.current_time() + self._limits.checkout_idle_timeout)
+                )
+                await self._checkouts.expire()
+                self._log_long_runs()
+        finally:
+            await self.aclose()
+
+    def _log_long_runs(self) -> None:
+        """Log each slow run once, because clients may be waiting. A host may need minutes to pack a repository."""
+        for checkout, started in self._run_started_at.items():
+            if trio.current_time() - started >= SLOW_RUN_LOG_DELAY:
+                self._run_started_at[checkout] = math.inf
+                log.info("version control download is slow", module=checkout.path)
+
+    async def aclose(self) -> None:
+        """Remove all checkouts. This is needed only if `run` is not used."""
+        await self._checkouts.aclose()
+
+    @asynccontextmanager
+    async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, ClientEnvironment | None]]:
+        check_path(path)
+        client_env = client_env_for(path)
+        started = trio.current_time()
+        if client_env is None:
+            if self._go is None:
+                raise UpstreamUnavailable(SOURCE, _NO_GO)
+            self._check_reachable(self._reachability, path)
+            await self._run_checked(path, partial(self._host_guard.check, path))
+        elif client_env.reachability.begin_attempt(path, now=started):
+            raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
+        try:
+            async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
+                yield checkout, client_env
+        except Unresponsive:
+            # Finding the route takes a run of `go`, which the command's other requests for this path can skip.
+            if client_env is not None and is_fail_fast():
+                client_env.reachability.mark_unresponsive(path, started=started, waited=fail_fast_timeout())
+            raise
+
+    async def _go_list(self, path: str, query: str, *flags: str) -> dict[str, Any]:
+        async with self._checkout(path) as (checkout, client_env):
+            try:
+                result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
+            except UpstreamRefused as error:
+                error.is_skippable = error.is_skippable or await self._is_skipped_by_go(checkout, client_env)
+                raise
+        return _parse_json(result.stdout)
+
+    async def _is_skipped_by_go(self, checkout: Checkout, client_env: ClientEnvironment | None) -> bool:
+        """Return whether `go` treats a repository that has refused Git as one that does not exist.
+
+        It does on hosts that hide private repositories behind a 404, such as GitHub. The only sign is that it then
+        lists the versions of a replaced module without an error (`replacementRepo.Versions` in modload).
+        """
+        if checkout.is_tainted:
+            return False
+        checkout.is_tainted = True  # No other run may find the go.mod file.
+        with suppress(UpstreamFailed, OSError):
+            (checkout.work_dir / "go.mod").write_text(f"module probe\ngo 1.16\nreplace {checkout.path} => ./none\n")
+            arguments = ["list", "-m", "-versions", "-retracted", checkout.path]
+            async with self._limiter if client_env is None else client_env.limiter:
+                return (await self._run_process(checkout, client_env, arguments, None)).status == 0
+        return False
+
+    async def _run(
+        self,
+        checkout: Checkout,
+        client_env: ClientEnvironment | None,
+        arguments: list[str],
+        go: _GoCommand | None = None,
+    ) -> Completed:
+        host, reachability = (
+            _authority_for(checkout.path),
+            self._reachability if client_env is None else client_env.reachability,
+        )
+        async with self._limiter if client_env is None else client_env.limiter:
+            started = trio.current_time()
+            self._check_reachable(reachability, checkout.path)
+            self.runs += 1
+            self._run_started_at[checkout] = started
+            try:
+                start = partial(self._run_process, checkout, client_env, arguments, go)
+                result = await (self._run_checked(checkout.path, start) if client_env is None else start())
+                await self._check_result(result, checkout, client_env)
+            except UpstreamFailed as failure:
+                if isinstance(failure, Unresponsive):
+                    pass  # already recorded by the code that raised it
+                elif isinstance(failure, Unreachable):
+                    reachability.failed(host, started=started, now=trio.current_time())
+                elif not isinstance(failure, UpstreamUnavailable):  # the host responded, although with a refusal
+                    reachability.succeeded(host, now=trio.current_time())
+                raise
+            finally:
+                self._run_started_at.pop(checkout, None)
+            reachability.succeeded(host, now=trio.current_time())
+        return result
+
+    def _check_reachable(self, reachability: HostReachability, path: str) -> None:
+        """Raise Unresponsive if the circuit breaker for the host of module `path` is open."""
+        if delay := reachability.begin_attempt(_authority_for(path), now=trio.current_time()):
+            raise Unresponsive(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {delay:.0f} s)")
+
+    async def _run_checked(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Run `work`, and raise Unresponsive if the host of module `path` does not respond.
+
+        The check is skipped if the user's Git configuration is in effect, because it may route the connection
+        elsewhere.
+        """
+        has_custom_route = self._may_use_credentials or any(
+            key.lower().endswith("proxy") for key, _ in self._git_http
+        )
+        if self._host_checker is None or has_custom_route:
+            return await work()
+        return await self._host_checker.run_external(path.partition("/")[0], work)
+
+    async def _run_process(
+        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
+    ) -> Completed:
+        settings = await self._read_settings(client_env)
+        go = go or self._default_go(settings)
+        if go is None:
+            raise UpstreamUnavailable(SOURCE, _NO_GO)
+        if client_env is not None:
+            env = client_go_environment(checkout.directory, client_env.environ)
+        else:
+            env = go_environment(
+                checkout.directory,
+                self._environ,
+                settings=settings,
+                git_http=self._git_http,
+                is_insecure=Patterns(settings.get("GOINSECURE", "")).matches(checkout.path),
+                credentials=self._may_use_credentials,
+                extra=self._extra_env,
+            )
+        env |= go.environ
+        routes = RouteFinder(checkout.path.partition("/")[0], env)
+        run = partial(
+            run_bounded,
+            [go.command, *arguments],
+            cwd=checkout.work_dir,
+            env=env,
+            timeout=self._limits.run_timeout,
+            max_output=_MAX_OUTPUT,
+            allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
+            on_start=routes.on_start,
+        )
+        try:
+            if self._host_checker is None or not is_fail_fast():
+                return await run()
+            watch = partial(routes.fail_if_unresponsive, self._host_checker, is_outage=self._reachability.has_outage)
+            return await race([Attempt(run, 0), Attempt(watch)])
+        except LimitExceeded as error:
+            checkout.is_tainted = True  # Git leaves its lock files behind
+            raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
+        except OSError as error:
+            raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error
+        except BaseException:
+            checkout.is_tainted = True
+            raise
+
+    def _default_go(self, settings: Mapping[str, str]) -> _GoCommand | None:
+        """Return the `go` command in GOROOT, or else the node's own, or None.
+
+        The one on PATH may be a version manager's shim that fails in a checkout.
+        """
+        command = go_in_goroot(settings.get("GOROOT", "")) or self._go
+        return None if command is None else _GoCommand(command, {})
+
+    def _newer_go(self, needed: str, path: str, settings: Mapping[str, str]) -> _GoCommand | None:
+        """Return a `go` command for a module that requires Go `needed`, or None.
+
+        Prefer a toolchain that the user has already downloaded. Otherwise, if GOTOOLCHAIN allows switching, use the
+        default command and let it download a toolchain from the node.
+        """
+        toolchains = Path(settings.get("GOMODCACHE") or "/nowhere", "golang.org").glob("toolchain@v0.0.1-go*")
+        version, goroot = max(
+            ((_toolchain_version(directory.name), str(directory)) for directory in toolchains), default=((), "")
+        )
+        command = go_in_goroot(goroot)
+        if version >= _toolchain_version(f"-go{needed}") and command is not None:
+            return _GoCommand(command, {})
+        default = self._default_go(settings)
+        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self.node_url():
+            return None
+        return _GoCommand(default.command, toolchain_environment(self.node_url(), path, settings))
+
+    async def _read_settings(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
+        """Return Go's settings in `client_env`, or in the node's own environment if it is None."""
+        cached = self._settings if client_env is None else client_env.go_settings
+        if cached is not None and Path(cached.get("GOROOT", "")).is_dir():  # An upgrade of Go may have removed it.
+            return cached
+        try:
+            if client_env is not None:
+                client_env.go_settings = await trio.to_thread.run_sync(self._read_go_settings, client_env.environ)
+                return client_env.go_settings
+            settings = await trio.to_thread.run_sync(self._read_go_settings, self._environ)
+            self._git_http = await trio.to_thread.run_sync(read_git_http_config, self._environ)
+        except UserError as error:
+            raise UpstreamUnavailable(SOURCE, str(error)) from error
+        self._settings = settings
+        return settings
+
+    async def _check_result(
+        self, result: Completed, checkout: Checkout, client_env: ClientEnvironment | None
+    ) -> None:
+        directory = str(checkout.directory)
+        if result.status != 0:
+            output = _parse_json(result.stdout) if result.stdout.strip() else {}
+            error = output.get("Error")
+            text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
+            has_login = client_env is not None or self._may_use_credentials
+            private = (self._settings or {}).get("GOPRIVATE", "")
+            raise classify_error(
+                text, directory, "" if has_login else self._host_guard.login_advice(checkout.path, private)
+            )
+        origin = _parse_json(result.stdout).get("Origin")
+        if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
+            try:
+                await self._host_guard.check_url(origin["URL"], checkout.path)
+            except UpstreamFailed:
+                checkout.is_tainted = True  # the next request would find the refused content there
+                raise
+
+    async def _copy_to_sink(self, file: Path, kind: ResourceKind, sink: Sink) -> None:
+        if not file.is_file():
+            raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
+        if file.stat().st_size > kind.max_size:
+            raise UpstreamRefused(SOURCE, f"the {file.suffix} file produced by `go` is too large")
+        with open_for_reading(file) as opened:
+            while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
+                sink.write(data)
+
+
+def _authority_for(path: str) -> str:
+    """Return the `host:port` at which the `go` command looks for module `path`."""
+    return f"{path.partition('/')[0]}:443"
+
+
+def _toolchain_version(toolchain: str) -> tuple[int, ...]:
+    """Return the version in a toolchain's name, such as (1, 27, 1) for `…-go1.27.1.linux-amd64`."""
+    version = re.match(r"[0-9.]*", toolchain.partition("-go")[2])
+    return tuple(int(number) for number in version[0].split(".") if number) if version else ()
+
+
+def _parse_json(output: bytes) -> dict[str, Any]:
+    try:
+        parsed = json.loads(output)
+    except (ValueError, RecursionError) as error:
+        raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not JSON") from error
+    if not isinstance(parsed, dict):
+        raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not a JSON object")
+    return parsed

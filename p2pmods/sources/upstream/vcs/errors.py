@@ -1,0 +1,221 @@
+"""Classify the error messages of the `go` command, and keep version control away from internal hosts.
+
+An error's class says what happened. Separately, `is_skippable` says whether `go` ignores it while it searches the
+prefixes of an import path for a module (`queryPrefixModules` in cmd/go/internal/modload). It ignores:
+
+- every failure to find the repository, including any response to `?go-get=1` and GOVCS (`lookupDirect` in modfetch),
+- every failure to resolve a given version or branch (`codeRepo.Stat`), and
+- a failed `git ls-remote` if the repository's URL responds with 404 or 410 (`gitRepo.loadRefs`). The message does not
+  show that; see `VersionControl._is_skipped_by_go`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.errors import printable
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.go.gomod.patterns import PathMatcher, Patterns
+from p2pmods.sources.upstream.errors import (
+    Unreachable,
+    UpstreamFailed,
+    UpstreamNotFound,
+    UpstreamRefused,
+    UpstreamUnavailable,
+)
+from p2pmods.sources.upstream.net.internal_addresses import is_fake_address, is_internal_address, is_internal_name
+from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
+
+
+_SOURCE: Final = "version control"
+_MAX_CHARS_BEFORE_HINT: Final = 250  # `go` prints only the start of an error, and the hint must fit
+_INTERNAL_RULE: Final = "which is allowed only for modules in GOPRIVATE or GONOPROXY"
+_URL: Final = re.compile(r"(?:([a-z+]+)://)?(?:[^/]*@)?(\[[^\]]*\]|[^/:]*)", re.IGNORECASE)
+
+
+class InternalHostGuard:
+    """Keeps version control away from internal hosts, except for paths in `allowed`, the user's private patterns.
+
+    An attacker may choose a module path, and `go` would connect to its host from inside this network (SSRF). So the
+    host of the path is resolved and checked before `go` runs, and the host of the repository in the `go-import` tag
+    is checked afterward. DNS rebinding, or a tag that points to an internal host, can still cause one blind `GET
+    …/info/refs`, but nothing from its response is served.
+    """
+
+    def __init__(
+        self,
+        allowed: PathMatcher | None = None,
+        *,
+        environ: Mapping[str, str] | None = None,
+        resolve: Callable[[str], Awaitable[Iterable[str]]] | None = None,
+    ) -> None:
+        self._allowed = allowed or Patterns()
+        self._proxies = read_web_proxies(os.environ if environ is None else environ)
+        self._resolve = resolve or resolve_host
+
+    async def check(self, path: str) -> None:
+        """Raise UpstreamRefused if the host of module `path` is internal and `path` is not in `allowed`.
+
+        A name that does not resolve is left for `go` to report.
+        """
+        if not self._allowed.matches(path):
+            await self._check_host("https", path.partition("/")[0])
+
+    async def check_url(self, url: str, path: str) -> None:
+        """Like `check`, for the repository `url` (or `git@host:path`) that was used for module `path`."""
+        match = _URL.match(url)
+        if match and not self._allowed.matches(path):
+            await self._check_host((match[1] or "ssh").lower(), match[2].lower().rstrip("."))
+
+    def login_advice(self, path: str, patterns: str) -> str:
+        """Return the advice to show after a Git authentication error. `patterns` is the user's GOPRIVATE.
+
+        If `path` is not yet private, the advice is to add it to GOPRIVATE. The `go` command would need that even
+        without the node, because the checksum database has no private modules.
+        """
+        if self._allowed.matches(path):
+            return (
+                f"to let git use your credentials, build with `{suggest('run -- go ...')}` or enable vcs_credentials"
+            )
+        patterns = ",".join(filter(None, [patterns, "/".join(path.split("/")[:2])]))
+        return f"if the repository is private, run `go env -w GOPRIVATE={patterns}`"
+
+    async def _check_host(self, scheme: str, host: str) -> None:
+        _refuse_internal(host, [host])
+        is_proxied = scheme == "https" and self._proxies.proxy_for(scheme, host, None) is not None
+        if host and not is_proxied:
+            _refuse_internal(host, await self._resolve(host))
+
+
+def _refuse_internal(host: str, addresses: Iterable[str]) -> None:
+    advice = "if you trust this host, add the module's path to GOPRIVATE"
+    for text in addresses:
+        if is_internal_name(text):
+            raise UpstreamRefused(_SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}", advice=advice)
+        if is_internal_address(text) and (text == host or not is_fake_address(text)):
+            reason = f"{host} resolves to the internal address {text}, {_INTERNAL_RULE}"
+            raise UpstreamRefused(_SOURCE, reason, advice=advice)
+
+
+async def resolve_host(host: str) -> list[str]:
+    """Return the addresses of `host`, or an empty list if it does not resolve."""
+    try:
+        results = await trio.socket.getaddrinfo(host, 443, type=socket.SOCK_STREAM)
+    except OSError:
+        return []
+    return [str(entry[4][0]) for entry in results]
+
+
+SOURCE: Final = "version control"
+
+_MAX_MESSAGE_CHARS: Final = 400
+
+
+class NeedsNewerGo(UpstreamUnavailable):
+    """The module requires a newer Go than the installed one. `needed` is the required version."""
+
+    @property
+    def needed(self) -> str:
+        match = _NEWER_GO.search(self.reason)
+        return match[1] if match else ""
+
+
+_NEWER_GO: Final = re.compile(r"requires go >= ([0-9][0-9A-Za-z.]*)")
+
+_NO_GIT: Final = re.compile(r"executable file not found")
+
+_GO_GET_FAILURE: Final = re.compile(r'unrecognized import path "[^"]*": (?:reading \S+: (?P<status>[0-9]{3}) )?')
+_SKIPPABLE: Final = re.compile(r"unrecognized import path|GOVCS disallows|: invalid version: ")
+_NO_LOGIN: Final = re.compile(r"could not read (username|password)", re.IGNORECASE)
+
+# The error class for messages from `go`, Git, curl and SSH in the C locale. The first match wins.
+_ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
+    (kind, re.compile(words, re.IGNORECASE))
+    for kind, words in (
+        (NeedsNewerGo, _NEWER_GO.pattern),
+        (UpstreamUnavailable, _NO_GIT.pattern),
+        (UpstreamNotFound, r"404 not found|410 gone|returned error: 4(04|10)"),
+        (UpstreamRefused, r"401 unauthorized|403 forbidden|returned error: 40[13]|GOVCS disallows"),
+        (UpstreamRefused, r"transport '[^']*' not allowed|authentication failed|permission denied|host key verific"),
+        (UpstreamRefused, rf"access denied|{_NO_LOGIN.pattern}"),
+        (UpstreamUnavailable, r"returned error: 4[0-9]{2}"),
+        (
+            Unreachable,
+            r"no such host|could not resolve|failure in name resolution|server misbehaving|no route to host",
+        ),
+        (Unreachable, r"connection (refused|reset|timed out|closed)|failed to connect|couldn't connect|unreachable"),
+        (Unreachable, r"i/o timeout|operation timed out|operation too slow|tls handshake|x509:|unable to access"),
+        (Unreachable, r"unexpected eof|early eof|hung up unexpectedly|returned error: 5[0-9]{2}|50[0-9] [a-z]+"),
+        (UpstreamNotFound, r"repository\s+not found|not appear to be a git repository|could not be found"),
+        (UpstreamNotFound, r"unknown revision|no matching versions|couldn't find remote ref|not a valid object"),
+        (UpstreamUnavailable, r"exit status [0-9]|signal: |https fetch"),
+        (UpstreamNotFound, r"not found|invalid version|no go-import meta tag|unrecognized import path"),
+    )
+)
+_PATHS_AND_URLS: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed before matching
+_NOISE: Final = (
+    "go: downloading",
+    "Please make sure",
+    "Permission denied, please try again",
+    "and the repository exists",
+    "fatal: Could not read from remote",
+    "Confirm the import path",
+    "If this is a private repository, see",
+)
+# The prefix that `go` puts before a program's output: the module, which the caller already names, and the command.
+_GO_PREFIX: Final = re.compile(
+    r"\A(?:go: )?(?:(?:[^\s:]+@|module )[^\s:]+: )?"
+    r"(?:(?:invalid version: )?(?:git|hg|svn|bzr|fossil) .*: exit status \d+:\n)?"
+)
+
+
+_AUTH_FAILURE: Final = re.compile(
+    r"could not read (username|password)|authentication failed|access denied|permission denied|repository not found"
+    r"|401 unauthorized|403 forbidden|returned error: 40[13]",
+    re.IGNORECASE,
+)
+_IN_DIRECTORY: Final = re.compile(r" in …[^\s:]*")
+
+
+def classify_error(text: str, directory: str, auth_advice: str = "") -> UpstreamFailed:
+    """Return the error for `text`, which is the `Error` field or the stderr of the `go` command.
+
+    The temporary `directory` is removed from the message. If authentication may have failed, the error carries
+    `auth_advice`, which is empty if the user's credentials were in use.
+    """
+    text = _IN_DIRECTORY.sub("", text.replace(directory, "…"))
+    lines = [line.strip() for line in _GO_PREFIX.sub("", text).split("\n")]
+    summary = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
+    message = printable(summary, _MAX_MESSAGE_CHARS) or "the `go` command failed with no error message"
+    if _NO_GIT.search(text):
+        message = f"git is not installed: {message}"
+    advice = auth_advice if _AUTH_FAILURE.search(text) else ""
+    if advice:
+        message = f"cannot access the repository: {printable(message, _MAX_CHARS_BEFORE_HINT)}"
+    kind = _error_class(text)
+    if advice and _NO_LOGIN.search(text):
+        kind = UpstreamNotFound  # Hosts ask an anonymous client to log in to any repository that does not exist.
+    # No other path on an unreachable host would work either, and `go` must not take an outage for a missing module.
+    is_skippable = kind is not Unreachable and _SKIPPABLE.search(text) is not None
+    return kind(SOURCE, message, advice=advice, is_skippable=is_skippable)
+
+
+def _error_class(text: str) -> type[UpstreamFailed]:
+    if go_get := _GO_GET_FAILURE.search(text):
+        # The host has responded, so it is not unreachable, whatever the body says.
+        if go_get["status"] in ("404", "410"):
+            return UpstreamNotFound
+        if go_get["status"] in ("401", "403", "451"):
+            return UpstreamRefused
+        if go_get["status"] or re.search(r"read: connection reset|unexpected EOF", text):
+            return UpstreamUnavailable
+    plain = _PATHS_AND_URLS.sub(" ", text)
+    return next((kind for kind, pattern in _ERROR_PATTERNS if pattern.search(plain)), UpstreamUnavailable)

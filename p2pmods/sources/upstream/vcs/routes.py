@@ -1,0 +1,239 @@
+"""Find out which connections a run of the `go` command is waiting for.
+
+A module's path does not say where Git will connect. A `go-import` tag, `insteadOf`, the SSH configuration and web
+proxies all have a say, and differ between clients. Nor does a long run mean that the host is down: it may be packing
+a large repository. So the node looks at the processes of the run, and reports a *route* for each one that has not
+reached its host yet. `HostChecker.watch_route` then gives that route the same deadline as a module proxy.
+
+A process with a direct, established connection has reached its host, and may take as long as it needs. Whatever
+cannot be inspected is not reported, so the node then waits as `go` would.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import defaultdict
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NoReturn
+from urllib.parse import urlsplit
+
+import psutil
+import trio
+
+from p2pmods.base.concurrency.subprocesses import EXITING_PROCESS_ERRORS, wait_for_output
+from p2pmods.base.system.programs import invocation
+from p2pmods.sources.upstream.errors import Unresponsive
+from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
+from p2pmods.sources.upstream.proxy.pool import ConnectionPool
+from p2pmods.sources.upstream.proxy.url import RequestUrl
+from p2pmods.sources.upstream.vcs.env import MAX_GIT_CONFIG
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
+    from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, Route
+
+# Seconds between two looks at the processes. The interval grows while nothing changes.
+POLL_INTERVAL: Final = 0.2
+OUTAGE_POLL_INTERVAL: Final = 0.02
+MAX_POLL_INTERVAL: Final = 1.0
+CONFIG_TIMEOUT: Final = 2.0  # seconds for Git or SSH to print its configuration
+# SSH writes only its version until the host has sent its own. The key exchange that follows is larger than this.
+MAX_SSH_GREETING: Final = 512
+_NO_DIALOGS: Final = {"SSH_ASKPASS_REQUIRE": "never"}
+_PORTS: Final = {"git": 9418, "http": 80, "https": 443}
+_INSPECTION_ERRORS: Final = (psutil.Error, subprocess.SubprocessError, ValueError, *EXITING_PROCESS_ERRORS)
+
+
+@dataclass(frozen=True, slots=True)
+class TcpRoute:
+    """A connection to a port, through the web proxy `via` unless that is empty."""
+
+    host: str
+    port: int
+    via: str = field(default="", repr=False)  # may contain a password
+    may_prompt = False
+
+    @property
+    def name(self) -> str:
+        proxy = f" via {self.via.rpartition('@')[2]}" if self.via else ""
+        return f"{self.host}:{self.port}{proxy}"
+
+    async def test(self, watchdog: ConnectWatchdog) -> None:
+        url = RequestUrl(self.name, "https" if self.via else "http", self.host, self.port, "/")
+        with closing(ConnectionPool({"HTTPS_PROXY": self.via}, idle_timeout=0)) as pool:
+            (await pool.open_stream(url, watchdog)).close()
+
+
+@dataclass(frozen=True, slots=True)
+class TunnelRoute:
+    """A connection through a `command` that prints something or exits once it has reached the host."""
+
+    name: str
+    command: tuple[str, ...] = field(repr=False)
+    environ: Mapping[str, str] = field(repr=False, compare=False)
+    may_prompt = True
+
+    async def test(self, watchdog: ConnectWatchdog) -> None:
+        with suppress(OSError):
+            await watchdog.watch(partial(wait_for_output, self.command, {**self.environ, **_NO_DIALOGS}))
+
+
+class RouteFinder:
+    """Inspects one run of `go` for a module on `host`, in the environment `environ`."""
+
+    def __init__(self, host: str, environ: Mapping[str, str]) -> None:
+        self._host = host
+        self._environ = environ
+        self._pid: int | None = None
+        self._has_seen_children = False
+        self._outputs: dict[tuple[str, ...], str] = {}
+
+    def on_start(self, pid: int) -> None:
+        """Record the process ID of `go`."""
+        self._pid = pid
+
+    async def fail_if_unresponsive(self, checker: HostChecker, *, is_outage: bool) -> NoReturn:
+        """Watch the run until canceled, and raise Unresponsive if one of its routes does not respond.
+
+        With `is_outage`, look often from the start, because a route may already be known to be unresponsive.
+        """
+        watched: dict[Route, trio.Event] = {}
+        previous: set[Route] = set()
+        changed_at = trio.current_time()
+        failures: list[Unresponsive] = []
+
+        async def watch(route: Route, passed: trio.Event) -> None:
+            try:
+                await checker.watch_route(route, passed)
+            except Unresponsive as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
+                failures.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            while not failures:
+                interval = OUTAGE_POLL_INTERVAL if is_outage or watched else POLL_INTERVAL
+                await trio.sleep(min(interval + (trio.current_time() - changed_at) / 4, MAX_POLL_INTERVAL))
+                pending = await trio.to_thread.run_sync(self._pending, abandon_on_cancel=True)
+                if pending is None:
+                    continue
+                # A process has no socket between two steps of connecting, so a route must be absent twice.
+                recent = pending | previous
+                previous = pending
+                for route in recent.symmetric_difference(watched):
+                    changed_at = trio.current_time()
+                    if route in watched:
+                        watched.pop(route).set()
+                    else:
+                        watched[route] = trio.Event()
+                        nursery.start_soon(watch, route, watched[route])
+        raise failures[0]
+
+    def _pending(self) -> set[Route] | None:
+        """Return the routes on which the run has had no reply so far, or None if that is unknown. Blocks."""
+        if self._pid is None:
+            return None
+        try:
+            go = psutil.Process(self._pid)
+            children = defaultdict(list)
+            for process in go.children(recursive=True):
+                children[process.ppid()].append(process)
+            if children:
+                self._has_seen_children = True
+                return set(self._below(go, children))
+            return set(_unanswered(go, self._discovery_route(go)))
+        except _INSPECTION_ERRORS:
+            return None
+
+    def _below(self, parent: psutil.Process, children: Mapping[int, list[psutil.Process]]) -> Iterator[Route]:
+        """Yield the pending routes of the innermost processes, which are the ones that connect."""
+        for process in children[parent.pid]:
+            if _program(process) == "ssh":
+                yield from self._ssh_routes(process, children[process.pid])
+            elif children[process.pid]:
+                yield from self._below(process, children)
+            else:
+                yield from _unanswered(process, self._git_route(process))
+
+    def _discovery_route(self, go: psutil.Process) -> TcpRoute | None:
+        """Return the route of the `?go-get=1` request if `go` may be making it. Windows resolves without a socket."""
+        if self._has_seen_children or not (sys.platform == "win32" or go.net_connections("all")):
+            return None
+        return _web_route(self._host, 443, self._environ)
+
+    def _ssh_routes(self, ssh: psutil.Process, children: list[psutil.Process]) -> Iterator[Route]:
+        program, *arguments = ssh.cmdline()
+        lines = self._output(ssh, program, "-G", *arguments).splitlines()
+        options = {name: value for name, _, value in (line.partition(" ") for line in lines)}
+        if "port" not in options:
+            return
+        direct = TcpRoute(options["hostname"], int(options["port"]))
+        if Path(options.get("controlpath", "")).is_socket():  # Run a trivial command through the ControlMaster.
+            yield TunnelRoute(f"{direct.name} via ControlMaster", (program, *arguments[:-1], "exit"), self._environ)
+        elif not options.keys() & {"proxyjump", "proxycommand"}:
+            yield from _unanswered(ssh, direct)
+        elif children and not (sys.platform == "linux" and ssh.io_counters().write_chars > MAX_SSH_GREETING):
+            name = f"{direct.name} via {options.get('proxyjump', 'ProxyCommand')}"
+            yield TunnelRoute(name, tuple(children[0].cmdline()), self._environ)
+
+    def _git_route(self, git: psutil.Process) -> TcpRoute | None:
+        """Return the route of a process that speaks HTTP or the Git protocol, or None for any other."""
+        if _program(git) == "git" and {"ls-remote", "fetch"}.intersection(git.cmdline()):
+            url = urlsplit(self._output(git, "git", "ls-remote", "--get-url", "origin"))
+            return TcpRoute(url.hostname, url.port or _PORTS["git"]) if url.scheme == "git" and url.hostname else None
+        if _program(git) not in ("git-remote-http", "git-remote-https"):
+            return None
+        url = urlsplit(git.cmdline()[-1])
+        if url.hostname is None or url.scheme not in _PORTS:
+            return None
+        # The NUL after the value tells an empty setting, which turns the proxy off, from a missing one.
+        configured = self._output(git, "git", "config", "--null", "--get-urlmatch", "http.proxy", url.geturl())
+        names = [f"{url.scheme}_proxy", f"{url.scheme.upper()}_PROXY", "all_proxy", "ALL_PROXY"]
+        proxy = (configured or next(filter(None, map(self._environ.get, names)), "")).rstrip("\0")
+        environ = {**self._environ, "HTTPS_PROXY": proxy, "https_proxy": proxy}
+        return _web_route(url.hostname, url.port or _PORTS[url.scheme], environ)
+
+    def _output(self, process: psutil.Process, *command: str) -> str:
+        """Return what a command prints about the configuration, in the working directory of `process`."""
+        if command not in self._outputs:
+            done = subprocess.run(
+                invocation(command, self._environ),
+                cwd=process.cwd(),
+                env=dict(self._environ),
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=CONFIG_TIMEOUT,
+                check=False,
+            )
+            self._outputs[command] = os.fsdecode(done.stdout[:MAX_GIT_CONFIG]).strip()
+        return self._outputs[command]
+
+
+def _unanswered(process: psutil.Process, route: TcpRoute | None) -> list[TcpRoute]:
+    """Return the pending routes of a process that is configured to use `route`.
+
+    That route is preferred to the addresses being dialed, because it includes the name lookup, and stays the same
+    when the host's address changes. A connection to a web proxy does not show that the host has been reached.
+    """
+    sockets = process.net_connections("tcp")
+    is_connected = any(socket.status == psutil.CONN_ESTABLISHED for socket in sockets)
+    dialed = [TcpRoute(*socket.raddr) for socket in sockets if socket.status == psutil.CONN_SYN_SENT and socket.raddr]
+    if route is None:
+        return dialed
+    has_moved_on = is_connected or any(other.port != route.port for other in dialed)
+    return dialed if has_moved_on and not route.via else [route]
+
+
+def _web_route(host: str, port: int, environ: Mapping[str, str]) -> TcpRoute:
+    return TcpRoute(host, port, read_web_proxies(environ).proxy_for("https", host, port) or "")
+
+
+def _program(process: psutil.Process) -> str:
+    """Return the name under which the process was started, without `.exe`."""
+    return Path(next(iter(process.cmdline()), "")).stem

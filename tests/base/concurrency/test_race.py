@@ -1,0 +1,105 @@
+"""A race returns the first result of its staggered attempts and closes the others."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.request_context import fail_fast, is_command_offline, is_fail_fast, offline_command
+from p2pmods.base.concurrency.supervision import open_tasks
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_result_is_closed_if_the_caller_is_canceled_while_other_attempts_finish(is_cancelled: bool) -> None:
+    closed: list[str] = []
+    caller = trio.CancelScope()
+
+    async def succeed() -> str:
+        return "first"
+
+    async def end_slowly() -> str:
+        try:
+            await trio.sleep_forever()
+        finally:
+            if is_cancelled:
+                caller.cancel()
+        raise AssertionError
+
+    result = None
+    with caller:
+        result = await race([Attempt(end_slowly, 0), Attempt(succeed, 0)], close=closed.append)
+    assert (result, closed) == ((None, ["first"]) if is_cancelled else ("first", []))
+
+
+def after(seconds, outcome, *args, **kwargs):
+    async def call():
+        await trio.sleep(seconds)
+        if isinstance(outcome, type):
+            raise outcome
+        return outcome
+
+    return Attempt(call, *args, **kwargs)
+
+
+@pytest.mark.parametrize(
+    ("attempts", "outcome", "seconds"),
+    [
+        ([after(1, None), after(1, "b")], None, 1),
+        ([], NoResult, 0),
+        ([after(1, NoResult), after(1, NoResult)], NoResult, 2),
+        ([after(9, "a"), after(1, "b")], "a", 9),
+        ([after(9, "a", 2), after(1, "b")], "b", 3),
+        ([after(3, "a", 2), after(9, "b")], "a", 3),
+        ([after(1, OSError, 5), after(1, "b")], "b", 2),
+        ([after(9, OSError, 2), after(1, NoResult), after(1, "c")], "c", 10),
+        ([after(9, TimeoutError, 2), after(1, OSError)], TimeoutError, 9),
+        ([after(3, OSError, 2, final_errors=OSError), after(9, "b")], OSError, 3),
+        ([after(1, ValueError), after(1, "b")], ValueError, 1),
+        ([after(9, "a", 2), after(9, "b", 2), after(1, "c")], "c", 5),
+        ([after(3, OSError, 2), after(9, "b", 2), after(1, "c")], "c", 5),
+        ([after(9, "a", 2), after(1, OSError, 5), after(1, "c")], "c", 4),
+        ([after(9, "a", 2), after(1, ValueError, 5), after(1, "c")], ValueError, 3),
+        ([after(9, "a", 2)], "a", 9),
+    ],
+)
+async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seconds):
+    try:
+        found = await race(attempts, recoverable=OSError)
+    except (OSError, ValueError, NoResult) as error:
+        found = type(error)
+    assert (found, trio.current_time()) == (outcome, seconds)
+
+
+async def test_background_attempt_continues_after_losing(autojump_clock):
+    async with open_tasks() as tasks:
+        assert await race([after(9, "a", 2, background=tasks), after(1, "b")]) == "b"
+        assert trio.current_time() == 3
+    assert trio.current_time() == 9
+
+
+async def test_concurrent_races_each_keep_their_own_head_start(autojump_clock):
+    finished = {}
+
+    async def run(delay, head_start):
+        await trio.sleep(delay)
+        await race([after(6, "a", head_start), after(1, "b")])
+        finished[delay] = trio.current_time()
+
+    async with trio.open_nursery() as nursery:
+        for delay, head_start in [(0, 9), (1, 3), (2, 1), (8, 2), (20, 1)]:
+            nursery.start_soon(run, delay, head_start)
+    assert finished == {0: 6, 1: 5, 2: 4, 8: 11, 20: 22}
+
+
+async def test_later_attempt_has_the_context_of_the_caller_and_not_of_a_slow_attempt(autojump_clock):
+    async def slow():
+        with fail_fast():
+            await trio.sleep_forever()
+
+    async def context():
+        return is_command_offline(), is_fail_fast()
+
+    with offline_command(True):
+        assert await race([Attempt(slow, 1), Attempt(context)]) == (True, False)

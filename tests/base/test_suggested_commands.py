@@ -1,0 +1,95 @@
+"""The commands that hints suggest include the flags that select the right node."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+import p2pmods
+from p2pmods.base.suggested_commands import set_node_selector, suggest
+from p2pmods.cli.app import app
+from p2pmods.config.sources import default_data, node_selector
+
+ROOT = Path(p2pmods.__file__).parent
+COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
+
+# Files that mention commands without `hint()`, because the commands are for another node or are not instructions.
+EXEMPT_FILES = {
+    "cli/app.py": "the help of p2pmods itself",
+    "cli/help_format.py": "help text",
+    "cli/command_groups.py": "help text",
+    "cli/team_commands.py": "help text",
+    "config/settings.py": "the settings reference, and commands for other machines",
+    "cli/commands/export.py": "for another machine",
+}
+PROSE = (
+    "p2pmods swarm join",  # typed on other machines
+    "p2pmods join ",  # likewise
+    "which `p2pmods swarm invite ",  # likewise
+    "which `p2pmods team invite` prints",  # likewise
+    "which `p2pmods team invite --ci LABEL` prints",  # likewise
+    "ask an administrator to run `p2pmods team approve ",  # likewise
+    "made by `p2pmods team create`",
+    "that `p2pmods team create` printed",
+    "a node started with `p2pmods up`",
+    "for the service with `p2pmods init`",  # Each user has only one service.
+    "failed to start\nhint: run `p2pmods logs`",  # likewise
+    "`p2pmods peers` on that machine",
+    "the full URL that `p2pmods share` prints",
+    "guests of `p2pmods share`",
+    "was blocked with `p2pmods rm`",
+    *("p2pmods on a", "p2pmods on th", "urn p2pmods off"),  # not commands
+    "p2pmods swarm v1",
+    "p2pmods service",  # Each user has only one service.
+)
+
+
+def texts(path: Path) -> list[str]:
+    """Return all string literals except docstrings."""
+    tree = ast.parse(path.read_text(encoding="utf-8"))
+    docs = {
+        id(node.body[0].value)
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef)
+        and node.body
+        and isinstance(node.body[0], ast.Expr)
+    }
+    found = (node for node in ast.walk(tree) if isinstance(node, ast.Constant) and id(node) not in docs)
+    return [node.value for node in found if isinstance(node.value, str)]
+
+
+def test_every_suggested_command_is_built_with_hint() -> None:
+    """Add text that only mentions a command, without suggesting it, to PROSE."""
+    plain = [
+        f"{path.relative_to(ROOT)}: {text}"
+        for path in sorted(ROOT.rglob("*.py"))
+        if path.relative_to(ROOT).as_posix() not in EXEMPT_FILES
+        for text in texts(path)
+        if COMMAND.search(text) and not any(part in text for part in PROSE)
+    ]
+    assert not plain
+
+
+@pytest.mark.posix("the quotes and variables of sh")
+def test_a_hint_selects_the_node_that_it_refers_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: tmp_path / "none")
+    monkeypatch.setattr("os.name", "posix")
+    second = tmp_path / "a second"
+    assert node_selector(default_data(), {}) == ("", ""), "every command finds it by itself"
+    assert node_selector(second, {}) == ("", f" --data '{second}'")
+    assert node_selector(second, {"P2PMODS_DATA": str(tmp_path)}) == ("", f" --data '{second}'")
+    assert node_selector(second, {"P2PMODS_DATA": str(second)}) == (f"P2PMODS_DATA='{second}' ", "")
+    assert node_selector(default_data(), {"P2PMODS_DATA": str(second)}) == ("", f" --data {default_data()}")
+
+
+def test_the_selecting_flag_is_inserted_before_the_double_dash() -> None:
+    set_node_selector("", " --data /second")
+    try:
+        assert suggest("open") == "p2pmods open --data /second"
+        assert suggest("run -- go build ./...") == "p2pmods run --data /second -- go build ./..."
+    finally:
+        set_node_selector("", "")
+    assert suggest("open") == "p2pmods open"

@@ -1,0 +1,219 @@
+"""A project's needs follow its working tree and its fetched commits, which are untrusted."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import threading
+import time
+
+import pytest
+import trio
+
+from p2pmods.builds.projects import follower
+from p2pmods.builds.projects.registry import BuildSettings, Projects
+from p2pmods.go.gocmd.toolchain_selection import LocalGo
+from simulations.virtual.git_repos import git
+from tests.builds.projects.samples import QUICK, write_files
+from tests.polling import wait_until
+from tests.scripts import require_git
+
+pytestmark = pytest.mark.posix("the tests run Git with a Unix PATH")
+
+H1 = "h1:" + "A" * 43 + "="
+
+
+def module(*versions, go="1.21", prefix=""):
+    """Return the files of a module whose go.sum lists example.org/lib at v1.N.0 for each N in `versions`."""
+    sums = "".join(f"example.org/lib v1.{n}.0{end} {H1}\n" for n in versions for end in ("", "/go.mod"))
+    text = f"module example.com/main\ngo {go}\nrequire example.org/lib v1.{versions[-1]}.0\n"
+    return {f"{prefix}go.mod": text, f"{prefix}go.sum": sums}
+
+
+class Desk:
+    """A remote repository, a clone of it, and a Follower that is stepped by hand."""
+
+    def __init__(self, home):
+        self.home, self.remote, self.clone = home, home / "remote", home / "clone"
+        self.projects = Projects(home, time.time, QUICK)
+        environ = {"PATH": os.environ["PATH"], "HOME": str(home), "GOENV": "off", "GOTOOLCHAIN": "auto"}
+        self.follower = follower.Follower(self.projects, environ, QUICK)
+
+    def start(self, files, project=".", clone_flags=()):
+        self.remote.mkdir()
+        git(self.remote, "init", "-q", "-b", "trunk")
+        git(self.remote, "config", "uploadpack.allowFilter", "true")
+        self.commit(files)
+        git(self.home, "clone", "-q", *clone_flags, self.remote.as_uri(), "clone")
+        self.projects.use(os.path.normpath(self.clone / project), BuildSettings())
+
+    def commit(self, files):
+        write_files(self.remote, files)
+        git(self.remote, "add", ".")
+        git(self.remote, "commit", "-q", "-m", "change")
+
+    def push_and_fetch(self, files):
+        self.commit(files)
+        git(self.clone, "fetch", "-q")
+
+    async def versions(self, which="fetched"):
+        """Check the projects once, and return the minor versions of the zips that the newest one needs."""
+        await self.follower.check()
+        needs = getattr(self.projects.all()[0], which)
+        return sorted(int(need.name.split(".")[-3]) for need in needs if need.h1 and need.name.endswith(".zip"))
+
+
+@pytest.fixture
+def desk(tmp_path, monkeypatch):
+    require_git()
+    monkeypatch.setattr(follower, "installed_go", lambda _environ: LocalGo("1.25.0", "linux", "amd64"))
+    # Read only what has changed, but allow for a kernel whose file times advance in ticks.
+    monkeypatch.setattr(follower, "_TIME_RESOLUTION", 20_000_000)
+    return Desk(tmp_path)
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("prefix", ["", "services/a b/"])
+async def test_fetched_commit_is_read_without_changing_the_repository(desk, prefix):
+    desk.start(module(1, prefix=prefix), project=prefix)
+    assert (await desk.versions("listed"), await desk.versions()) == ([1], [1])
+    desk.push_and_fetch(module(2, prefix=prefix))
+    before = contents(desk.clone)
+    assert (await desk.versions("listed"), await desk.versions()) == ([1], [2])
+    assert contents(desk.clone) == before
+
+
+async def test_unchanged_project_is_not_read_again(desk, monkeypatch):
+    desk.start(module(1))
+    await trio.sleep(0.1)
+    await desk.versions()
+    monkeypatch.setattr(follower, "read_working_tree", None)
+    assert await desk.versions() == [1]
+
+
+async def test_only_the_current_and_the_default_branch_are_followed(desk):
+    desk.start(module(1))
+    for number, branch in ((2, "mine"), (3, "other")):
+        git(desk.remote, "checkout", "-q", "-b", branch, "trunk")
+        desk.push_and_fetch(module(number))
+    assert await desk.versions() == [1]
+    git(desk.clone, "checkout", "-q", "mine")
+    assert await desk.versions() == [1, 2]
+    git(desk.remote, "checkout", "-q", "trunk")
+    desk.push_and_fetch(module(4))
+    assert await desk.versions() == [2, 4]
+    git(desk.clone, "checkout", "-q", "--detach")
+    assert await desk.versions() == [4]
+
+
+async def test_worktree_sees_a_fetch_in_the_main_tree(desk):
+    desk.start(module(1))
+    git(desk.clone, "worktree", "add", "-q", "../second")
+    desk.projects.use(str(desk.home / "second"), BuildSettings())
+    assert await desk.versions() == [1]
+    desk.push_and_fetch(module(2))
+    assert await desk.versions() == [2]
+
+
+async def test_committed_workspace_can_add_a_module_but_not_leave_the_repository(desk):
+    write_files(desk.home / "outside", module(9))
+    desk.start({"go.work": "go 1.21\nuse ./a\n", **module(1, prefix="a/")})
+    work = 'go 1.21\nuse (\n./a\n./b\n../outside\n/etc\n"x\\nHEAD:y"\n)\n'
+    desk.push_and_fetch({"go.work": work, **module(2, prefix="b/")})
+    assert (await desk.versions("listed"), await desk.versions()) == ([1], [1, 2])
+
+
+async def test_workspace_outside_any_repository_follows_those_of_its_modules(desk):
+    desk.start(module(1), project="..")
+    (desk.home / "go.work").write_text("go 1.21\nuse ./clone\n")
+    desk.push_and_fetch(module(2))
+    assert (await desk.versions("listed"), await desk.versions()) == ([1], [2])
+
+
+async def test_toolchain_of_a_commit_is_needed_unless_the_project_was_built_with_the_local_one(desk):
+    desk.start(module(1))
+    desk.push_and_fetch(module(1, go="1.99.1"))
+    await desk.versions()
+    assert desk.projects.all()[0].fetched[-1].name == "golang.org/toolchain@v0.0.1-go1.99.1.linux-amd64.zip"
+    desk.projects.use(str(desk.clone), BuildSettings(toolchain="local"))
+    await desk.versions()
+    assert not any("toolchain" in need.name for need in desk.projects.all()[0].needs())
+
+
+async def test_replaced_module_of_a_commit_is_not_needed(desk):
+    desk.start(module(1))
+    files = module(2)
+    desk.push_and_fetch({**files, "go.mod": files["go.mod"] + "replace example.org/lib => ./lib\n"})
+    assert await desk.versions() == []
+
+
+async def test_partial_clone_fetches_nothing_and_runs_nothing(desk):
+    desk.start(module(1), clone_flags=["--filter=blob:none"])
+    desk.push_and_fetch({**module(2), ".gitattributes": "* filter=spy diff=spy\n"})
+    spy = f"touch {desk.home / 'ran'}; false"
+    for name in ("filter.spy.smudge", "diff.spy.textconv", "core.fsmonitor", "remote.origin.uploadpack"):
+        git(desk.clone, "config", name, spy)
+    git(desk.clone, "config", "protocol.file.allow", "always")
+    before = contents(desk.clone)
+    assert 2 not in await desk.versions()
+    assert (contents(desk.clone) == before, (desk.home / "ran").exists()) == (True, False)
+
+
+DAMAGE = {
+    "conflict markers": lambda desk: write_files(
+        desk.clone, {"go.sum": f"<<<<<<< HEAD\n{module(5)['go.sum']}=======\n"}
+    ),
+    "untidy": lambda desk: write_files(desk.clone, {"go.mod": module(5)["go.mod"]}),
+    "empty go.sum": lambda desk: write_files(desk.clone, {"go.sum": ""}),
+    "invalid go.work": lambda desk: write_files(desk.clone, {"go.work": 'use "a\\x00"\n'}),
+    "deleted": lambda desk: shutil.rmtree(desk.clone),
+    "corrupt objects": lambda desk: (shutil.rmtree(desk.clone / ".git/objects"), write_files(desk.clone, module(1))),
+    "corrupt HEAD": lambda desk: write_files(desk.clone, {".git/HEAD": "\0"}),
+    "committed conflict": lambda desk: desk.push_and_fetch({"go.sum": "=======\n"}),
+    "huge commit": lambda desk: desk.push_and_fetch(module(*range(10, 10_020))),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+async def test_last_good_needs_stay(desk, damage):
+    desk.start(module(1))
+    desk.push_and_fetch(module(2))
+    assert await desk.versions() == [2]
+    DAMAGE[damage](desk)
+    assert (await desk.versions("listed"), 2 in await desk.versions()) == ([1], True)
+    assert (str(desk.clone) in desk.projects.missing) == (damage == "deleted")
+
+
+async def test_stuck_directories_do_not_stop_the_others_and_recover(desk, monkeypatch):
+    desk.start(module(1))
+    for number in range(40):
+        desk.projects.use(str(write_files(desk.home / "stuck" / str(number), module(7))), BuildSettings())
+    await desk.versions()
+    release, stamp = threading.Event(), follower.change_stamp
+
+    def stamp_or_block(file):
+        if "/stuck/" in str(file):
+            release.wait()
+        return stamp(file)
+
+    async def problems():
+        await desk.follower.check()
+        return {project.problem for project in desk.projects.all()}
+
+    async def has_recovered():
+        return await problems() == {""}
+
+    monkeypatch.setattr(follower, "change_stamp", stamp_or_block)
+    write_files(desk.clone, module(3))
+    try:
+        assert await problems() == {"", follower.NOT_RESPONDING}
+        assert any("v1.3.0" in need.name for need in desk.projects.all()[-1].listed)
+        threads = threading.active_count()
+        await problems()
+        assert threading.active_count() <= threads + 2, "A stuck directory takes only one thread."
+    finally:
+        release.set()
+    await wait_until(has_recovered)

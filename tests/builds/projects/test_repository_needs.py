@@ -1,0 +1,137 @@
+"""A node keeps the modules of a repository's other branches, releases and modules, within bounds."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+
+import pytest
+import trio
+
+from p2pmods.builds.projects import refs, repository_needs
+from p2pmods.builds.projects.refs import Ref, worth_keeping
+from p2pmods.builds.projects.registry import BuildSettings, Needs
+from simulations.virtual.git_repos import git
+from tests.builds.projects.samples import write_files
+from tests.builds.projects.test_follower import contents, desk, module
+
+__all__ = ["desk"]
+
+pytestmark = pytest.mark.posix("the tests run Git with a Unix PATH")
+
+NOW = 2_000_000_000
+
+
+def output(directory, *arguments):
+    return subprocess.run(["git", *arguments], cwd=directory, capture_output=True, text=True, check=False).stdout
+
+
+def listed_in(clone, *revisions):
+    """The oracle: the minor versions that `git grep` finds in the go.sum files of these revisions."""
+    found = output(clone, "grep", "-ho", r"v1\.[0-9]*", *revisions, "--", "*go.sum", ":!*testdata/*")
+    return sorted({int(version[3:]) for version in found.split()})
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_every_module_of_every_branch_and_release_is_needed_after_any_history(desk, seed):
+    chance = random.Random(seed)
+    desk.start(module(0))
+    git(desk.home, "clone", "-q", "remote", "fork")
+    git(desk.clone, "remote", "add", "upstream", "../fork")
+    for number in range(1, 9):
+        repository = chance.choice([desk.remote, desk.clone, desk.home / "fork"])
+        git(repository, "checkout", "-q", "-B", chance.choice(["trunk", "main", "fix/a", "b"]))
+        prefix = chance.choice(["", "worker/", "_tools/a b/", "x/testdata/"])
+        write_files(repository, module(number, prefix=prefix))
+        git(repository, "add", ".")
+        git(repository, "commit", "-q", "-m", "change")
+        if number % 2:
+            git(repository, "tag", *chance.choice([[], ["-m", "annotated"]]), f"v1.{number}.0")
+        git(desk.clone, "fetch", "-q", "--all", *chance.choice([[], ["--tags"]]))
+        if chance.random() < 0.2:
+            git(desk.clone, "pack-refs", "--all")
+        revisions = output(desk.clone, "for-each-ref", "--format=%(refname)").split()
+        assert await desk.versions("rest") == listed_in(desk.clone, *revisions), f"step {number}"
+
+
+async def test_modfile_is_needed_but_vendored_and_malformed_modules_are_not(desk):
+    tools = {name.replace("go.", "tools."): text for name, text in module(2).items()}
+    vendored = {**module(3, prefix="v/"), "v/vendor/modules.txt": ""}
+    malformed = {**module(4, prefix="bad/"), "bad/go.sum": "=======\n"}
+    desk.start({**module(1), **tools, **vendored, **malformed, **module(5, prefix="z/")})
+    git(desk.clone, "tag", "v9.9.9", "HEAD:go.mod")
+    assert await desk.versions("rest") == [1, 2, 5]
+
+
+async def test_oversized_module_does_not_hide_the_others(desk, monkeypatch):
+    monkeypatch.setattr("p2pmods.builds.projects.commits.MAX_OUTPUT", 5000)
+    desk.start({**module(1), **module(*range(100, 200), prefix="big/"), **module(2, prefix="z/")})
+    assert await desk.versions("rest") == [1, 2]
+
+
+async def test_partial_clone_gives_what_it_has_and_fetches_nothing(desk):
+    desk.start({**module(1), **module(2, prefix="worker/")}, clone_flags=["--filter=blob:none"])
+    desk.push_and_fetch(module(3, prefix="worker/"))
+    before = contents(desk.clone)
+    assert (await desk.versions("rest"), contents(desk.clone) == before) == ([1, 2], True)
+
+
+async def test_needs_stay_while_the_repository_cannot_be_read(desk):
+    desk.start({**module(1), **module(2, prefix="worker/")})
+    assert await desk.versions("rest") == [1, 2]
+    shutil.rmtree(desk.clone / ".git/objects")
+    write_files(desk.clone, module(1))
+    assert await desk.versions("rest") == [1, 2]
+
+
+@pytest.mark.parametrize("how", ["local", "removed"])
+@pytest.mark.parametrize("where", ["clone/secret", "worktree"])
+async def test_local_or_removed_project_is_not_part_of_another_projects_repository(desk, how, where):
+    desk.start(module(1))
+    git(desk.clone, "worktree", "add", "-q", "../worktree")
+    secret = write_files(desk.home / where, module(2))
+    git(secret, "add", ".")
+    git(secret, "commit", "-q", "-m", "secret")
+    await trio.sleep(0.1)
+    assert await desk.versions("rest") == [1, 2]
+    if how == "local":
+        desk.projects.add(str(secret), BuildSettings(), Needs(), is_local=True)
+    else:
+        desk.projects.remove(str(secret))
+    desk.projects.use(str(desk.clone), BuildSettings())
+    assert await desk.versions("rest") == [1]
+
+
+async def test_many_modules_do_not_displace_the_releases_of_the_one_that_is_built(desk, monkeypatch):
+    monkeypatch.setattr(repository_needs, "MAX_MODULES", 5)
+    desk.start(module(1, prefix="z/"), project="z")
+    git(desk.remote, "tag", "v1.0.0")
+    others = {name: text for number in range(10, 30) for name, text in module(number, prefix=f"m{number}/").items()}
+    desk.push_and_fetch({**module(2, prefix="z/"), **others})
+    assert await desk.versions("rest") == [1, 2, 10, 11, 12]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_bots_displace_no_release_and_no_branch_of_a_person(seed):
+    chance = random.Random(seed)
+
+    def ref(name, days, author="ann"):
+        return Ref(f"refs/{name}", name, NOW - int(days * 86400), author)
+
+    wanted = [
+        *(ref(f"remotes/{remote}/main", 900) for remote in ("origin", "upstream")),
+        ref("remotes/mirror/trunk", 900),
+        *(ref(f"tags/v2.{number}.0", 500 - number) for number in range(5)),
+        ref("tags/worker/v1.0.0", 700),
+        *(ref(f"remotes/origin/topic{number}", chance.uniform(2, 29), f"p{number % 3}") for number in range(9)),
+    ]
+    unwanted = [ref("tags/v1.0.0", 800), ref("remotes/origin/stale", 31)]
+    name, author = chance.choice([("update-", "bot"), ("renovate/", "p0")])
+    noise = [ref(f"remotes/origin/{name}{number}", chance.random(), author) for number in range(2000)]
+    noise += [ref(f"tags/{kind}{number}", 1) for kind in ("v3.0.0-rc.", "ci/build-") for number in range(300)]
+    everything = [*wanted, *unwanted, *noise]
+    chance.shuffle(everything)
+    chosen = worth_keeping(everything, now=NOW)
+    assert set(wanted) <= set(chosen) - set(unwanted) == set(chosen)
+    assert len(chosen) <= 3 + 2 * refs.MAX_TAGS + refs.MAX_BRANCHES

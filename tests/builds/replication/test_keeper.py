@@ -1,0 +1,201 @@
+"""A node fetches what its own projects need, in the background and within the user's rules."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+
+import pytest
+import trio
+
+from p2pmods.base.concurrency.request_context import current_context
+from p2pmods.builds.replication.keeper import Keeper
+from p2pmods.config.values import DiskLimit
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.limits import StoreLimits
+from p2pmods.testing import upstream_faults
+from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
+from tests.mesh.transfer.test_by_hash import fill_module_cache
+from tests.polling import wait_until
+from tests.world import WIDGET, noise
+
+GADGET = ModuleVersion("example.org/acme/gadget", "v1.0.0")
+SECRET = ModuleVersion("corp.example/lib", "v1.0.0")
+
+
+def has(node, module, kind="zip"):
+    return node.node.store.has(FileKey(module, FileKind(kind)))
+
+
+async def wait_kept(node, module):
+    await wait_until(lambda: all(has(node, module, kind) for kind in ("info", "mod", "zip")))
+
+
+async def test_new_needs_arrive_with_their_records_before_any_request(world, cluster):
+    world.publish(), world.publish(GADGET)
+    node = await cluster.start("ann", replicate="own")
+    shop = await add_project(world, node, WIDGET)
+    await wait_kept(node, WIDGET)
+    write_files(shop, project_files(world, WIDGET, GADGET))
+    await wait_kept(node, GADGET)
+    await node.wait_proven()
+    summary = (await node.status())["projects"]
+    assert (summary["count"], summary["ready"], summary["replication"]["mode"]) == (1, 1, "own")
+    assert world.asked(".zip") == 2
+
+
+async def test_zips_that_no_build_reads_come_last(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK, max_own_in_flight=1))
+    world.publish(), world.publish(GADGET)
+    node, files = await cluster.start("ann", replicate="own"), project_files(world, WIDGET)
+    files["go.sum"] = project_files(world, GADGET, WIDGET)["go.sum"]
+    shop = write_files(world.directory / "shop", files)
+    described = {"project": str(shop), "go_sum": files["go.sum"], "selected": [str(WIDGET)]}
+    await node.control("POST", "projects", {"action": "add", **described})
+    await wait_kept(node, GADGET)
+    assert [path.split("/")[3] for path in world.upstream.requests if path.endswith(".zip")] == ["widget", "gadget"]
+
+
+async def test_files_in_the_module_cache_are_linked_and_survive_its_removal(world, cluster):
+    world.publish(WIDGET, noise(100_000))
+    cache = fill_module_cache(world, world.directory / "cache")
+    node = await cluster.start("ann", replicate="own", module_cache=str(cache))
+    await add_project(world, node, WIDGET)
+    await wait_kept(node, WIDGET)
+    assert (world.asked(".zip"), (await node.status())["held"]["linked"]) == (0, len(world.zips[WIDGET]))
+    shutil.rmtree(cache)
+    world.upstream.remove(WIDGET)
+    assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
+    assert (await node.status())["held"]["linked"] == 0
+
+
+@pytest.mark.limits(store=StoreLimits(in_use_duration=0))
+async def test_hard_links_do_not_count_toward_the_disk_limit(world, cluster):
+    world.publish(WIDGET, noise(100_000)), world.publish(GADGET)
+    cache = fill_module_cache(world, world.directory / "cache")
+    node = await cluster.start("ann", replicate="own", module_cache=str(cache), disk_limit=DiskLimit(50_000, None))
+    shop = await add_project(world, node, WIDGET)
+    await wait_kept(node, WIDGET)
+    write_files(shop, project_files(world, WIDGET, GADGET))
+    await wait_kept(node, GADGET)
+    held = (await node.status())["held"]
+    assert held["bytes"] - held["linked"] < held["limit"] < held["bytes"]
+    assert has(node, WIDGET)
+
+
+async def test_failed_download_is_retried_without_an_entry_in_the_failures(world, cluster):
+    world.publish()
+    world.upstream.fault(".zip", upstream_faults.status(404), times=1)
+    node = await cluster.start("ann", replicate="own")
+    await add_project(world, node, WIDGET)
+    await wait_kept(node, WIDGET)
+    assert (await node.status())["failures"] == []
+
+
+@pytest.mark.parametrize("has_mod", [False, True])
+async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world, cluster, has_mod):
+    world.publish()
+    world.upstream.fault(".info", upstream_faults.status(404))
+    world.upstream.fault(".zip", upstream_faults.status(404), times=3)
+    node = await cluster.start("ann", replicate="own")
+    if has_mod:  # The node then synthesizes the `.info` file.
+        assert (await node.file(WIDGET, "mod")).status_code == 200
+    await add_project(world, node, WIDGET)
+    await wait_until(lambda: has(node, WIDGET))
+    assert world.asked(".info") == 1
+
+
+async def test_file_that_no_build_reads_and_the_proxy_lacks_is_not_requested_again_soon(world, cluster):
+    world.publish(), world.publish(GADGET)
+    node, files = await cluster.start("ann", replicate="own"), project_files(world, WIDGET)
+    files["go.sum"] = project_files(world, GADGET, WIDGET)["go.sum"]
+    world.upstream.fault("gadget/@v/", upstream_faults.status(404))
+    world.upstream.fault(".zip", upstream_faults.status(404), times=3)
+    shop = write_files(world.directory / "shop", files)
+    described = {"project": str(shop), "go_sum": files["go.sum"], "selected": [str(WIDGET)]}
+    await node.control("POST", "projects", {"action": "add", **described})
+    await wait_kept(node, WIDGET)
+    asked = [path.rpartition(".")[2] for path in world.upstream.requests if "gadget/@v/" in path]
+    assert sorted(asked) == ["info", "mod", "zip"]
+
+
+async def test_version_control_and_credential_commands_are_never_run(world, cluster, monkeypatch):
+    world.publish()
+    node, contexts = await cluster.start("ann", replicate="own"), []
+    fetch_file = node.node.upstream.fetch_file
+
+    async def record(*arguments, **options):
+        contexts.append((current_context().may_use_vcs, current_context().may_prompt))
+        return await fetch_file(*arguments, **options)
+
+    monkeypatch.setattr(node.node.upstream, "fetch_file", record)
+    await add_project(world, node, WIDGET)
+    await wait_kept(node, WIDGET)
+    assert set(contexts) == {(False, False)}
+
+
+async def test_rules_and_the_projects_private_patterns_apply(world, cluster):
+    world.publish(), world.publish(GADGET), world.publish(SECRET)
+    node = await cluster.start("ann", replicate="own", deny=GADGET.path)
+    lists = dict.fromkeys(("private", "no_proxy", "no_sumdb"), "corp.example")
+    shop = await add_project(world, node, GADGET, private=[lists])
+    await node.get(f"/{SECRET.path}/@v/list")  # A command in another project treats the path as public.
+    write_files(shop, project_files(world, SECRET, GADGET, WIDGET))
+    await wait_kept(node, WIDGET)
+    assert (world.asked(f"{SECRET.path}/@v/v1"), world.asked("gadget/@v/v1.0.0.zip")) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [({"metered": True}, "metered"), ({}, "paused"), ({"disk_limit": DiskLimit(1, None)}, "disk_limit")],
+)
+async def test_nothing_is_fetched_while_the_node_must_hold_back(world, cluster, settings, reason):
+    world.publish(), world.publish(GADGET)
+    node = await cluster.start("ann", replicate="own", **settings)
+    await node.file(GADGET, "mod")  # The store is not empty.
+    await node.control("POST", "pause", {"paused": not settings})
+    await add_project(world, node, WIDGET)
+    summary = await wait_summary(node, lambda summary: summary["replication"]["problem"])
+    assert (reason in summary["replication"]["problem"], summary["ready"], world.asked("widget")) == (True, 0, 0)
+    warnings = [item["text"] for item in (await node.status())["verdict"]["attention"]]
+    assert any("not being kept" in text for text in warnings) == (reason == "disk_limit")
+    if not settings:
+        await node.control("POST", "pause", {"paused": False})
+        await wait_kept(node, WIDGET)
+
+
+async def test_downloads_wait_for_a_build(world, cluster, monkeypatch):
+    world.publish()
+    checks = []
+
+    def is_compiling(_watcher):
+        checks.append(world.asked("widget"))
+        return not finished.is_set()
+
+    finished = trio.Event()
+    monkeypatch.setattr("p2pmods.builds.projects.build_watcher.BuildWatcher.is_compiling", property(is_compiling))
+    node = await cluster.start("ann", replicate="own")
+    await add_project(world, node, WIDGET)
+    checks.clear()
+    await wait_until(lambda: len(checks) > 2)
+    assert not any(checks)
+    finished.set()
+    await wait_kept(node, WIDGET)
+
+
+@pytest.mark.parametrize(
+    ("replicate", "environ", "is_kept"),
+    [("auto", {}, True), ("off", {}, False), ("auto", {"CI": "1"}, False), ("team", {"CI": "1"}, True)],
+)
+async def test_setting_and_ci_decide_whether_projects_are_kept(
+    world, cluster, monkeypatch, replicate, environ, is_kept
+):
+    started = []
+
+    async def run(_keeper):
+        started.append(True)
+
+    monkeypatch.setattr(Keeper, "run", run)
+    node = await cluster.start("ann", replicate=replicate, environ=environ)
+    replication = (await node.status())["projects"]["replication"]
+    assert (bool(started), replication and replication["mode"]) == (is_kept, "own" if is_kept else None)

@@ -1,0 +1,273 @@
+"""Teammates keep each other's projects, so that a build needs neither its author nor the upstream."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from p2pmods.builds.replication import replicator
+from p2pmods.builds.replication.exchange import Exchange
+from p2pmods.config.values import DiskLimit
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.mesh.links.incoming_request import PeerRequest
+from p2pmods.mesh.team.roster import catalogs_path
+from p2pmods.protocol.transfer.survey_messages import Survey
+from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.builds.replication.test_keeper import GADGET, has, wait_kept
+from tests.mesh.team.test_secret_rotation import team_mesh
+from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
+from tests.mesh.test_private_swarms import join, wait_members
+from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.polling import wait_until
+from tests.world import WIDGET, noise
+
+AGREED = replace(TEAM, replicates=True)
+
+
+async def start(cluster, name, *others, team=AGREED, **settings):
+    """Start a teammate that has run `p2pmods join`, and that downloads private modules from a corporate proxy."""
+    own = {"swarm": f"{name}:{TEAM.secret.hex()}", "no_proxy": "", "no_sumdb": "corp.example", "replicate": "auto"}
+    client = await cluster.start(name, **{**own, **settings})
+    await join(client, *others, swarm=team)
+    await wait_members(client, len(others), TEAM.name)
+    return client
+
+
+async def wait_copies(node, total, online=None):
+    expected = total, online or total
+    return await wait_summary(node, lambda summary: (summary["min_copies"], summary["min_online"]) == expected)
+
+
+async def wait_private_copy(node):
+    store = node.node.store
+    await wait_until(lambda: len(store.pinned.files_for(LIB)) == 2)
+    await wait_until(lambda: (kept := store.copied_manifests.read(LIB)) and kept.manifest.zip_h1)
+
+
+def catalogs_of(node):
+    """Return the node's catalogs of the team, or None until its background task has loaded them."""
+    team = node.node.commands.projects.team_use.__self__._exchange.teams.get(TEAM.name)
+    return team and team.catalogs
+
+
+def announced(node):
+    catalogs = catalogs_of(node)
+    return {need.name for item in catalogs.sets.values() for need in item.needs} if catalogs else set()
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """The bodies of all responses that nodes send."""
+    bodies, send = [], PeerRequest.send
+
+    async def record(self, data):
+        bodies.append((type(self.message).__name__, bytes(data)))
+        await send(self, data)
+
+    monkeypatch.setattr(PeerRequest, "send", record)
+    return bodies
+
+
+async def test_project_builds_on_a_new_machine_after_its_author_and_the_upstream_are_gone(world, cluster):
+    world.publish(), world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann", module_cache=str(fill_module_cache(world, world.directory / "cache")))
+    await add_project(world, ann, WIDGET, LIB)
+    alone = await wait_summary(ann, lambda summary: summary["single"] and not summary["partial"])
+    assert alone["min_copies"] == 1
+    assert any("no teammate has a copy" in item["text"] for item in (await ann.status())["verdict"]["attention"])
+    await wait_kept(ann, WIDGET)
+    before = [path for path in world.upstream.requests if "/sumdb/" not in path]
+    bob = await start(cluster, "bob", ann)
+    assert (await wait_copies(ann, 2))["single"] == 0
+    assert [path for path in world.upstream.requests if "/sumdb/" not in path] == before
+    assert "p2pmods_project_min_copies 2.0" in (await ann.get("/-/metrics")).text
+    await wait_until(catalogs_path(bob.node.config.data, TEAM.name).exists)
+    await cluster.stop(ann)
+    await cluster.stop(bob)
+
+    bob = await start(cluster, "bob", offline=True)
+    cid = await start(cluster, "cid", bob, offline=True)
+    await wait_summary(cid, lambda summary: summary["replication"]["kept"] == 1)
+    await cluster.stop(bob)
+    get = await command(cid, go_sum(world, WIDGET) + go_sum(world, LIB))
+    for module in (WIDGET, LIB):
+        assert (await get(module, "zip")).content == world.zips[module]
+        assert {(await get(module, kind)).status_code for kind in ("info", "mod")} == {200}
+    await cid.wait_proven()
+    assert (await cid.why(WIDGET))["team"]["need"] == [ann.node_id]
+
+
+async def test_upgrade_sends_only_the_new_files_and_no_name_of_a_project(world, cluster, sent):
+    world.publish(), world.publish(GADGET)
+    ann = await start(cluster, "ann")
+    shop = await add_project(world, ann, WIDGET, name="nightingale")
+    await wait_summary(ann, lambda summary: summary["single"] and not summary["partial"])
+    bob = await start(cluster, "bob", ann)
+    await wait_copies(ann, 2)
+    sent.clear()
+    write_files(shop, project_files(world, WIDGET, GADGET))
+    await wait_kept(bob, GADGET)
+    lines = b"".join(body for name, body in sent if name == "GetNeeds")
+    assert (b"gadget" in lines, b"widget" in lines) == (True, False)
+    await wait_until(lambda: "gadget" in catalogs_path(bob.node.config.data, TEAM.name).read_text())
+    assert not any(b"nightingale" in file.read_bytes() for file in bob.node.config.data.glob("rosters/*.json"))
+    assert (await bob.why(GADGET))["team"] == {"have": [ann.node_id], "need": [ann.node_id]}
+    await wait_copies(ann, 2)
+    await cluster.stop(bob)
+    await wait_copies(ann, 2, online=1)
+
+
+async def test_unverified_unshared_and_local_files_are_not_announced(world, cluster):
+    unrecorded, unshared = ModuleVersion("example.org/new", "v1.0.0"), ModuleVersion("other.example/lib", "v1.0.0")
+    world.publish(), world.publish(GADGET), world.publish(unrecorded, recorded=False), world.publish(unshared)
+    ann = await start(cluster, "ann", no_sumdb="corp.example,other.example")
+    await add_project(world, ann, GADGET, name="prototype", local=True)
+    await add_project(world, ann, WIDGET, unrecorded, unshared)
+    await wait_summary(ann, lambda summary: summary["ready"] == 2)
+    await wait_until(lambda: len(announced(ann)) >= 2)
+    bob = await start(cluster, "bob", ann)
+    summary = await wait_summary(ann, lambda summary: not summary["single"])
+    assert (summary["announced"], summary["partial"]) == (1, 1)
+    assert summary["min_copies"] == 1  # Bob's machine is not enough to build it.
+    assert announced(bob) == {f"{WIDGET}.mod", f"{WIDGET}.zip"}
+
+
+@pytest.mark.parametrize("has_go_sum", [True, False])
+async def test_private_copy_pins_nothing_until_a_build_uses_it(world, cluster, has_go_sum):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, LIB)
+    bob = await start(cluster, "bob", ann, offline=True)
+    await wait_private_copy(bob)
+    assert not bob.node.store.manifests.has(LIB)
+    await cluster.stop(ann)
+    if has_go_sum:
+        assert (await (await command(bob, go_sum(world, LIB)))(LIB, "zip")).content == world.zips[LIB]
+    else:
+        cid = await start(cluster, "cid", bob, offline=True, team=TEAM)
+        await wait_until(lambda: catalogs_of(cid) and bob.node_id in catalogs_of(cid).members)
+        assert await fetch_statuses(cid) == {200}
+        assert not bob.node.store.manifests.has(LIB)
+        await cluster.stop(cid)
+        assert await fetch_statuses(bob) == {200}
+    assert list(bob.node.store.manifests.read(LIB).signatures) == [ann.node_id]
+
+
+async def test_copy_of_an_unreleased_tag_does_not_shut_out_the_real_one(world, cluster):
+    world.publish(LIB, b"package lib // poison\n", recorded=False)
+    eve = await start(cluster, "eve")
+    await add_project(world, eve, LIB)
+    bob = await start(cluster, "bob", eve)
+    await wait_private_copy(bob)
+    await cluster.stop(eve)
+    world.publish(LIB, recorded=False)
+    assert (await bob.file(LIB, "zip")).content == world.zips[LIB]
+    assert (await bob.status())["alarms"] == []
+
+
+async def test_private_copies_are_deleted_when_their_project_is_withdrawn(world, cluster):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, LIB)
+    bob = await start(cluster, "bob", ann)
+    await wait_until(lambda: len(bob.node.store.pinned.files_for(LIB)) == 2)
+    await wait_copies(ann, 2)
+    await wait_until(catalogs_path(ann.node.config.data, TEAM.name).exists)
+    await cluster.stop(ann)
+    await start(cluster, "ann", bob, replicate="off")
+    await wait_until(
+        lambda: not bob.node.store.pinned.files_for(LIB) and not bob.node.store.copied_manifests.has(LIB)
+    )
+
+
+@pytest.mark.parametrize(
+    ("settings", "keeps_public"),
+    [
+        ({"team": TEAM}, False),  # It joined before there was a question.
+        ({"team": TEAM, "seed": True}, True),
+        ({"team": AGREED.with_patterns(TEAM.patterns, is_shared=False)}, True),
+        ({"replicate": "own"}, False),
+        ({"environ": {"CI": "true"}}, False),
+    ],
+)
+async def test_machine_keeps_only_what_its_user_has_agreed_to(world, cluster, settings, keeps_public):
+    world.publish(), world.publish(GADGET), world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann", module_cache=str(fill_module_cache(world, world.directory / "cache")))
+    await add_project(world, ann, WIDGET, LIB)
+    bob = await start(cluster, "bob", ann, **settings)
+    await add_project(world, bob, GADGET, name="blog")
+    await start(cluster, "cid", ann, bob)
+    await wait_summary(ann, lambda summary: summary["min_copies"] == 2 and not summary["partial"])
+    if keeps_public:
+        await wait_kept(bob, WIDGET)
+    assert (has(bob, WIDGET), bob.node.store.pinned.files_for(LIB)) == (keeps_public, [])
+    if settings.get("team", TEAM) is TEAM:
+        assert f"{GADGET}.zip" not in announced(ann)
+    assert (await ann.status())["projects"]["min_copies"] == 2
+
+
+async def test_older_node_gets_no_request_and_is_no_copy(world, cluster, monkeypatch):
+    world.publish()
+    with monkeypatch.context() as patch:
+        patch.setattr(Exchange, "serve", lambda _self, _mesh: None)
+        old = await start(cluster, "old", replicate="off")
+    del team_mesh(old, TEAM.name).links._handlers[Survey]
+    assert await fetch_statuses(old, WIDGET) == {200}
+    ann = await start(cluster, "ann", old)
+    await add_project(world, ann, WIDGET)
+    await start(cluster, "bob", old, ann)
+    await wait_copies(ann, 2)
+    assert (await ann.file(LIB, "zip")).status_code == 404  # The search for it surveys the team.
+    assert old.node_id in team_mesh(ann, TEAM.name).links.outdated
+    assert (await ann.status())["health"]["outdated"] == []
+
+
+async def test_laptop_keeps_its_own_projects_first_and_says_what_does_not_fit(world, cluster):
+    big = world.publish(ModuleVersion("example.org/big", "v1.0.0"), noise(400_000))
+    world.publish(GADGET, noise(400_002)), world.publish()
+    ann = await start(cluster, "ann")
+    bob = await start(cluster, "bob", ann, disk_limit=DiskLimit(700_000, None))
+    await add_project(world, bob, GADGET, name="own")
+    await wait_kept(bob, GADGET)
+    for module in (big, WIDGET):
+        await add_project(world, ann, module, name=module.path.rpartition("/")[2])
+    await wait_kept(bob, WIDGET)
+    await wait_summary(bob, lambda summary: summary["replication"]["skipped"] == 1)
+    assert not has(bob, big)
+
+
+async def test_seeds_and_laptops_keep_published_modules(world, cluster):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    seed, bob = await start(cluster, "seed", ann, seed=True), await start(cluster, "bob", ann)
+    response = await ann.http.put("/api/packages/-/go/upload", content=world.zips[LIB], auth=("ann", ann.secret))
+    assert response.status_code == 201, response.text
+    await wait_until(lambda: len(seed.node.store.pinned.files_for(LIB)) == 2)
+    await wait_private_copy(bob)
+
+
+@pytest.mark.go
+async def test_toolchain_is_kept_for_a_teammates_platform(world, cluster, monkeypatch):
+    here = replicator.no_go()
+    monkeypatch.setattr(replicator, "no_go", lambda: replace(here, system="windows", machine="arm64"))
+    names = (f"v0.0.1-go1.99.1.{platform}" for platform in (f"{here.system}-{here.machine}", "windows-arm64"))
+    toolchains = [world.publish(ModuleVersion("golang.org/toolchain", name)) for name in names]
+    ann = await start(cluster, "ann")
+    bob = await start(cluster, "bob", ann)
+    shop = await add_project(world, ann, toolchain="auto")
+    write_files(shop, project_files(world, go="1.99.1"))
+    await wait_until(lambda: all(has(bob, toolchain) for toolchain in toolchains))
+
+
+async def test_projects_survive_a_rotation_and_are_forgotten_with_the_team(world, cluster):
+    world.publish()
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, WIDGET)
+    bob = await start(cluster, "bob", ann)
+    eve = await start(cluster, "eve", ann, bob)
+    await wait_copies(ann, 3)
+    await ann.control("POST", f"rotate/{TEAM.name}", {"without": eve.node_id})
+    await wait_copies(ann, 2)
+    await bob.control("DELETE", f"swarms/{TEAM.name}")
+    await wait_until(lambda: not catalogs_path(bob.node.config.data, TEAM.name).exists())

@@ -1,0 +1,67 @@
+"""Tests that a removal from one team changes nothing in another team of the same machines."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.team_paths import SharedPaths
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.store.trust.manifest import Signers
+from tests.mesh import test_private_swarms as plain
+from tests.mesh.team.test_document_sync import (  # noqa: F401
+    create,
+    impatient,
+    join,
+    remove,
+    start,
+    wait_for_slow_members,
+    wait_whole,
+)
+from tests.polling import wait_until
+
+LAB = PrivateSwarm("lab", b"\xee" * 32, patterns=Patterns("lab.example"))
+OFFICE_LIB, CACHED, LATER = (
+    ModuleVersion(path, "v1.0.0") for path in ("corp.example/lib", "lab.example/cached", "lab.example/later")
+)
+
+
+async def test_removed_machine_still_signs_for_its_other_team(world, cluster):
+    private = {"no_proxy": "", "no_sumdb": "corp.example,lab.example"}
+    ann, text = await create(cluster, patterns="corp.example", **private)
+    eve = await start(cluster, "eve", **private)
+    await join(eve, text)
+    await wait_whole(ann, eve)
+    await plain.join(ann, swarm=LAB)
+    await plain.join(eve, ann, swarm=LAB)
+    await plain.wait_members(ann, name="lab")
+    for module in (OFFICE_LIB, CACHED, LATER):
+        world.publish(module, recorded=False)
+        for kind in ("mod", "zip"):
+            assert (await eve.file(module, kind)).status_code == 200
+        world.upstream.remove(module)
+    await eve.node.commands.wait_written()
+    for module in (OFFICE_LIB, CACHED):
+        assert (await ann.file(module, "zip")).status_code == 200
+
+    await remove(ann, "eve")
+    assert (await ann.file(OFFICE_LIB, "zip")).status_code != 200
+    assert (await ann.file(LATER, "zip")).status_code == 200
+    await cluster.stop(eve)
+    await wait_until(lambda: not any(mesh.links.linked() for mesh in ann.node.swarms.meshes()))
+    assert (await ann.file(CACHED, "zip")).status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("path", "trusted"),
+    [("a.example/x", {"bob"}), ("b.example/x", {"ann"}), ("lab.example/x", {"ann", "bob"}), ("old.example/x", set())],
+)
+def test_removal_applies_to_the_paths_of_its_team_and_to_those_of_no_team(path, trusted):
+    first = replace(LAB, name="a", patterns=Patterns("a.example"), team_id=b"a" * 32)
+    second = replace(LAB, name="b", patterns=Patterns("a.example,b.example"), team_id=b"b" * 32)
+    removed = {first.team_id: frozenset({"ann"}), second.team_id: frozenset({"bob"})}
+    signers = Signers(removed=SharedPaths(swarms=(first, second, LAB), removed=removed).removed_signers)
+    assert signers.trusted({"ann", "bob"}, path) == trusted

@@ -1,0 +1,116 @@
+"""A `go` command that the node cannot inspect keeps private paths private, and its user is told the cause."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from p2pmods.builds.projects import client_process
+from p2pmods.cli.doctor import running_programs
+from tests.cli.runner import p2pmods
+from tests.node.api.test_go_sessions import go, project
+from tests.world import WIDGET
+
+pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
+
+HIDDEN_GO = {"group": "newgrp", "name": "not named", "sandbox": "sandbox"}  # with a word from the cause
+SECRET = "secret.invalid"
+STRICT = {"GOPRIVATE": SECRET, "GONOPROXY": "p2pmods"}
+# The node must not look up the made-up host when it asks version control.
+NO_NETWORK = {"HTTPS_PROXY": "http://127.0.0.1:9", "HTTP_PROXY": "http://127.0.0.1:9", "NO_PROXY": "127.0.0.1"}
+
+
+def hidden_go(how, directory, monkeypatch):
+    """Return the command line of a `go` that the node cannot inspect."""
+    if sys.platform != "linux":
+        pytest.skip("/proc")
+    if how == "name":
+        (directory / "golang").symlink_to(shutil.which("go"))
+        return [str(directory / "golang")]
+    if how == "sandbox":
+        unshare = ["unshare", "--user", "--map-current-user"]
+        if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
+            pytest.skip("needs user namespaces")
+        return [*unshare, "go"]
+
+    def unreadable(pid):  # Only root can change its group, and root may read every process.
+        raise PermissionError(pid)
+
+    monkeypatch.setattr(client_process, "_socket_inodes", unreadable)
+    monkeypatch.setattr(os, "getegid", lambda: -1)
+    return ["go"]
+
+
+async def run_status(data, **variables):
+    await trio.to_thread.run_sync(partial(p2pmods, "status", "--data", data, env=variables))
+
+
+@pytest.mark.parametrize("how", HIDDEN_GO)
+async def test_a_pattern_that_the_node_has_seen_applies_and_public_downloads_work(world, monkeypatch, how):
+    directory = project(world, [world.publish()])
+    async with world.node(environ=NO_NETWORK) as node:
+        if how == "group":  # The node reads the patterns of the other two itself.
+            shell = {**NO_NETWORK, **STRICT, "GOPRIVATE": f"*,{SECRET}"}
+            await go(node, directory, f"list -m {WIDGET}", check=False, **shell)
+        assert (await node.status())["uninspected"] is None
+        run = partial(go, node, directory, program=hidden_go(how, world.directory, monkeypatch), **STRICT)
+        failed = await run(f"mod download {SECRET}/lib@v1.0.0", check=False)
+        await run("build .")
+        problems = (await node.status())["verdict"]["attention"]
+    assert not world.asked(SECRET)
+    assert HIDDEN_GO[how] in failed.stderr.decode()
+    assert any(HIDDEN_GO[how] in problem["text"] for problem in problems)
+
+
+@pytest.mark.parametrize("how", ["name", "sandbox"])
+async def test_a_pattern_that_matches_everything_applies_only_while_its_command_runs(world, monkeypatch, how):
+    directory = project(world, [world.publish()])
+    async with world.node(environ=NO_NETWORK) as node:
+        run = partial(go, node, directory, program=hidden_go(how, world.directory, monkeypatch), GONOPROXY="p2pmods")
+        await run(f"mod download {SECRET}/lib@v1.0.0", check=False, GOPRIVATE="*")
+        await run("build .")
+    assert not world.asked(SECRET)
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
+async def test_the_patterns_of_a_shell_that_ran_p2pmods_apply(world, is_running):
+    data = world.directory / "node"
+    async with world.node(environ=NO_NETWORK) as node:
+        if is_running:
+            await run_status(data, GOPRIVATE=f"*,{SECRET}")
+            await node.get(f"/{SECRET}/lib/@v/v1.0.0.mod")
+    if not is_running:
+        await run_status(data, GOPRIVATE=f"*,{SECRET}")
+    async with world.node(environ=NO_NETWORK) as node:
+        await node.get(f"/{SECRET}/lib/@v/v1.0.0.mod")
+        assert (await node.status())["private"]["shells"] == [SECRET]
+    assert not world.asked(SECRET)
+
+
+async def test_a_client_that_is_not_written_in_go_is_not_reported(world):
+    world.publish()
+    async with world.node() as node:
+        assert (await node.get(f"/{WIDGET.path}/@v/v1.0.0.mod")).status_code == 200
+        assert (await node.status())["uninspected"] is None
+
+
+async def test_a_shell_with_another_group_is_reported_before_it_runs_go(world, monkeypatch):
+    node_process = SimpleNamespace(stat=lambda: SimpleNamespace(st_uid=1000, st_gid=1000))
+    monkeypatch.setattr(running_programs, "Path", lambda _: node_process)
+
+    def findings(user, group):
+        shell = SimpleNamespace(geteuid=lambda: user, getegid=lambda: group)
+        monkeypatch.setattr(running_programs, "os", shell)
+        return [finding.text for finding in running_programs.check_group(world.directory / "node")]
+
+    async with world.node():
+        [text] = findings(1000, 999)
+        assert "newgrp" in text
+        assert findings(1000, 1000) == findings(0, 0) == []

@@ -1,0 +1,104 @@
+"""Tests with real nodes and the real `go` command on three machines of the lab, using synthetic modules."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import pytest
+
+from p2pmods.go.gocmd.run_go import find_go
+from simulations.lab.fault_runner import FaultRunner
+from simulations.lab.faults import FAULTS, UNDISTURBED
+from simulations.lab.flash_crowd import FlashCrowd
+from simulations.lab.machines import Machine, base_environ
+from simulations.lab.mirrors import mirror_named
+from simulations.lab.netns import open_lab, unavailable_reason
+from tests.simulations.lab.fault_projects import synthetic_projects
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from simulations.lab.fault_runner import FaultVerdict
+    from simulations.lab.netns import Lab
+
+GO = find_go(os.environ)
+MACHINES = 3
+TIMING_RULES = ("time ", "taken over ")  # Rules that may fail on a busy machine.
+
+
+def skip_reason() -> str:
+    """Return the reason why no lab can run here, or "" if one can."""
+    if GO is None:
+        return "no go command"
+    if missing := [tool for tool in ("ip", "tc", "unshare", "hostname") if shutil.which(tool) is None]:
+        return f"no {missing[0]} command"
+    return unavailable_reason() or ""
+
+
+pytestmark = [pytest.mark.go, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
+
+
+@pytest.fixture(scope="module")
+def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, FaultVerdict]:
+    """The verdicts of an undisturbed run, and of one whose fetcher is killed."""
+    directory = tmp_path_factory.mktemp("lab")
+    assert GO is not None
+    environ = base_environ(GO)
+
+    def machines(lab: Lab, base: Path) -> list[Machine]:
+        return [Machine(host, base / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
+
+    runner = FaultRunner(synthetic_projects(directory / "material"), environ, directory, MACHINES, 4.0, machines)
+    killed = [fault for fault in FAULTS if fault.name == "fetcher-killed"]
+    return {verdict.fault: verdict for verdict in runner.run(killed)}
+
+
+def check(verdict: FaultVerdict) -> None:
+    assert verdict.problem == ""
+    assert {rule: why for rule, why in verdict.broken.items() if not rule.startswith(TIMING_RULES)} == {}
+
+
+def test_cluster_downloads_one_copy_of_every_zip(verdicts: dict[str, FaultVerdict]) -> None:
+    check(verdicts[UNDISTURBED.name])
+
+
+def test_killed_fetcher_costs_at_most_a_second_copy_and_fails_no_build(verdicts: dict[str, FaultVerdict]) -> None:
+    check(verdicts["fetcher-killed"])
+    assert verdicts["fetcher-killed"].notes["killed"] in range(MACHINES)
+
+
+@pytest.mark.usefixtures("verdicts")
+def test_lab_leaves_no_namespaces_behind() -> None:
+    namespaces = subprocess.run(["ip", "netns", "list"], capture_output=True, text=True, check=True).stdout
+    assert f"p2plab-{os.getpid()}-" not in namespaces
+
+
+@pytest.mark.parametrize(("mirror", "swarm"), [("inside", "own"), ("password", "public")])
+def test_cluster_downloads_each_module_once_from_a_corporate_proxy(tmp_path: Path, mirror: str, swarm: str) -> None:
+    assert GO is not None
+    upstream = mirror_named(mirror, tmp_path / "mirror")
+    environ = {**base_environ(GO), **upstream.environ}
+    with open_lab(MACHINES, uplink_mbit=2.0) as lab:
+        machines = [Machine(host, tmp_path / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
+        storm = FlashCrowd(
+            lab, machines, synthetic_projects(tmp_path / "material").project, environ, upstream, swarm
+        ).mesh()
+    assert storm.failures == []
+    assert storm.copies <= 1.05
+
+
+def test_host_on_another_subnet_has_its_own_name_and_is_reached_through_the_router() -> None:
+    with open_lab(2, uplink_mbit=8.0) as lab:
+        remote = replace(lab.move_to_other_subnet(lab.hosts[1]), hostname="cy-laptop")
+        name, route = (
+            subprocess.run(remote.command(*command), capture_output=True, text=True, check=True).stdout
+            for command in (["hostname"], ["ip", "route", "get", lab.hosts[0].address])
+        )
+    assert name.strip() == "cy-laptop" != socket.gethostname()
+    assert " via " in route
+    assert f"src {remote.address}" in route

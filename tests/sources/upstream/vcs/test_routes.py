@@ -1,0 +1,170 @@
+"""A caller with another source does not wait for a Git host that drops packets, however Git reaches that host."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.waiting_clients import client_waits
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.sources.upstream.errors import Unresponsive
+from p2pmods.sources.upstream.limits import UpstreamLimits
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
+from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
+from p2pmods.sources.upstream.vcs.routes import RouteFinder
+from simulations.virtual.git_repos import GitHost
+from tests.polling import wait_until
+from tests.scripts import require_git
+from tests.unresponsive_host import unresponsive_listener
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from p2pmods.sources.upstream.proxy.host_liveness import Route
+
+pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="needs a socket that drops packets")]
+
+LIB = "github.com/corp/lib"  # `go` needs no discovery for this host.
+SSH_CONFIG = """
+Host *
+    HostName 127.0.0.1
+Host work
+    Port {dropping}
+Host jumped
+    ProxyJump work
+Host piped
+    ProxyCommand sh -c 'echo banner >&2; exec sleep 600'
+"""
+
+
+@asynccontextmanager
+async def open_vcs(tmp_path: Path) -> AsyncIterator[tuple[VersionControl, ProxyClient]]:
+    require_git()
+    limits = replace(UpstreamLimits(), unresponsive_timeout=0.1)
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    vcs = VersionControl(
+        None,
+        tmp_path / "vcs",
+        reachability=client.reachability,
+        limits=VcsLimits(),
+        environ={},
+        host_checker=client.host_checker,
+    )
+    with trio.fail_after(60):
+        yield vcs, client
+    await vcs.aclose()
+
+
+def client_env(tmp_path: Path, url: str, **environ: str) -> ClientEnvironment:
+    """Return the environment of a client whose Git finds LIB under `url`."""
+    (tmp_path / "git").write_text(f'[url "{url}"]\ninsteadOf = https://github.com/\n')
+    environ |= {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "GIT_CONFIG_GLOBAL": str(tmp_path / "git")}
+    return ClientEnvironment({**environ, "GIT_SSH_COMMAND": f"ssh -F {tmp_path / 'ssh'}"}, Patterns("*"))
+
+
+@pytest.mark.parametrize(
+    ("url", "environ"),
+    [
+        ("git://127.0.0.1:{dropping}/", {}),
+        ("https://127.0.0.1:{dropping}/", {}),
+        ("work:", {}),
+        ("jumped:", {}),
+        ("piped:", {}),
+        ("https://git.invalid/", {"https_proxy": "http://ann:s3cret@127.0.0.1:{dropping}"}),
+        ("https://git.invalid/", {"ALL_PROXY": "http://ann:s3cret@127.0.0.1:{silent}"}),
+    ],
+)
+async def test_every_kind_of_route_has_a_deadline(tmp_path: Path, url: str, environ: dict[str, str]) -> None:
+    if "://" not in url and shutil.which("ssh") is None:
+        pytest.skip("no ssh command")
+    with unresponsive_listener() as dropping, socket.create_server(("127.0.0.1", 0)) as silent:
+        ports = {"dropping": dropping.getsockname()[1], "silent": silent.getsockname()[1]}
+        (tmp_path / "ssh").write_text(SSH_CONFIG.format(**ports))
+        env = client_env(
+            tmp_path, url.format(**ports), **{name: text.format(**ports) for name, text in environ.items()}
+        )
+        async with open_vcs(tmp_path) as (vcs, client):
+            with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive) as caught:
+                await vcs.versions(LIB)
+    assert "s3cret" not in str(caught.value)
+    assert not client.reachability.is_offline, "a Git host says nothing about the internet"
+
+
+async def test_discovery_has_a_deadline(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        env = client_env(tmp_path, "unused:", HTTPS_PROXY=f"http://127.0.0.1:{silent.getsockname()[1]}")
+        async with open_vcs(tmp_path) as (vcs, _):
+            with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive, match=r"git\.invalid:443"):
+                await vcs.versions("git.invalid/lib")
+
+
+async def test_outage_is_remembered_for_the_route_until_a_probe_gets_a_reply(tmp_path: Path) -> None:
+    host = GitHost(tmp_path / "host")
+    host.commit(LIB, {"go.mod": f"module {LIB}\n"}, "v1.0.0")
+    other_route = ClientEnvironment({"PATH": os.environ["PATH"], **host.extra_env}, Patterns("*"))
+    with unresponsive_listener() as dropping:
+        env = client_env(tmp_path, f"git://127.0.0.1:{dropping.getsockname()[1]}/")
+        async with open_vcs(tmp_path) as (vcs, client):
+            with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive):
+                await vcs.versions(LIB)
+            with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive):
+                await vcs.query(LIB, "main")
+            assert vcs.runs == 1
+            (route,) = client.authorities
+            assert client.reachability.next_to_probe(client.authorities, now=trio.current_time()) == route
+            with client_waits(client_env=other_route), fail_fast():
+                assert await vcs.versions(LIB) == b"v1.0.0\n"
+            assert client.reachability.is_in_outage(route)
+            dropping.listen(100)
+            await client.probe(route)
+            assert not client.reachability.is_in_outage(route)
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_route_that_has_always_been_slow_can_finish_during_another_outage() -> None:
+    class SlowTunnel:
+        name = "git.example.com:22 via bastion"
+        may_prompt = True
+
+        async def test(self, _watchdog: object) -> None:
+            await trio.sleep(1.2)
+
+    client = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={})
+    with fail_fast(3):
+        await client.host_checker.watch_route(SlowTunnel(), trio.Event())
+        client.reachability.mark_unresponsive("proxy.example.com:443", started=trio.current_time())
+        await client.host_checker.watch_route(SlowTunnel(), trio.Event())
+
+
+@pytest.mark.parametrize("scheme", ["git", "http", "ssh"])
+async def test_host_that_has_accepted_the_connection_may_take_its_time(
+    tmp_path: Path, scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if scheme == "ssh" and shutil.which("ssh") is None:
+        pytest.skip("no ssh command")
+    seen: list[set[Route] | None] = []
+    pending = RouteFinder._pending
+    monkeypatch.setattr(RouteFinder, "_pending", lambda finder: seen.append(found := pending(finder)) or found)
+    (tmp_path / "ssh").touch()
+    with socket.create_server(("127.0.0.1", 0)) as slow:
+        env = client_env(tmp_path, f"{scheme}://127.0.0.1:{slow.getsockname()[1]}/")
+        async with open_vcs(tmp_path) as (vcs, _), trio.open_nursery() as nursery:
+            with client_waits(client_env=env), fail_fast(5):
+                nursery.start_soon(vcs.versions, LIB)
+            await trio.lowlevel.wait_readable(slow)
+            seen.clear()
+            await wait_until(lambda: len(seen) > 2, timeout=30)
+            assert seen[-1] == set()
+            nursery.cancel_scope.cancel()
