@@ -62,7 +62,7 @@ _SIGNER: Final = Ed25519PrivateKey.from_private_bytes(bytes(32))
 
 
 @dataclass
-class Exchange:
+class SimulatedRequest:
     """One request, as the `PeerRequest` of its handler. It then becomes the `PeerResponse` of its sender."""
 
     peer: str
@@ -142,7 +142,7 @@ class Member:
     def linked(self) -> frozenset[str]:
         return frozenset(self.links)
 
-    async def request(self, node: str, message: object, *, deadline: float) -> Exchange:
+    async def request(self, node: str, message: object, *, deadline: float) -> SimulatedRequest:
         other = self._team.members[node]
         with trio.move_on_at(deadline):
             if other.is_silent or (self.is_firewalled and other.is_firewalled):
@@ -156,7 +156,7 @@ class Member:
             if (handler := other.handler_for(type(message))) is None:
                 self.outdated.add(node)
                 raise PeerRefused(node, Code.UNKNOWN, "")
-            exchange = Exchange(self.node_id, node, message)
+            exchange = SimulatedRequest(self.node_id, node, message)
             self._team.nursery.start_soon(handler, exchange)
             await exchange.head.wait()
             if exchange.refusal is not None:
@@ -172,21 +172,21 @@ class Member:
             return None
         return ManifestReply(sign_manifest(Manifest(module, hash_go_mod(b""), None), _SIGNER).note, b"")
 
-    async def _send_file(self, call: Exchange) -> None:
+    async def _send_file(self, call: SimulatedRequest) -> None:
         has_it = call.message.module in self.modules
         await (call.reply(FileHead(None, None)) if has_it else call.refuse(NOT_HELD, ""))
 
-    async def _relay(self, call: Exchange) -> None:
+    async def _relay(self, call: SimulatedRequest) -> None:
         if await self.fetch(call.message.key, allow_relay=False):
             self.modules.add(call.message.module)
         await self._send_file(call)
 
-    async def _send_inventory(self, call: Exchange) -> None:
+    async def _send_inventory(self, call: SimulatedRequest) -> None:
         files = call.message.files
         available = sum((file.module in self.modules) << number for number, file in enumerate(files))
         await call.reply(Have(bitfield.pack(available, len(files))))
 
-    async def _send_versions(self, call: Exchange) -> None:
+    async def _send_versions(self, call: SimulatedRequest) -> None:
         await call.reply(Versions(tuple(item.version for item in self.modules if item.path == call.message.path)))
 
     async def fetch(self, key: FileKey, *, allow_relay: bool = True) -> str | None:

@@ -16,7 +16,7 @@ from tests.world import SWARM, WIDGET
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.testing.upstream_faults import Exchange, Fault
+    from p2pmods.testing.upstream_faults import Fault, UpstreamExchange
 
 
 def words(text: str) -> list[str]:
@@ -244,7 +244,7 @@ def fuzzed_responses(seed: int) -> Fault:
     bodies += [f"module {path}\ngo 1.9\nrequire {path} v1.0.0\nrequire a.b/c v1.0.0\n".encode() for path in PATHS]
     statuses = (204, 301, 304, 400, 401, 403, 404, 410, 451, 500, 503, 599)
 
-    async def respond(exchange: Exchange) -> None:
+    async def respond(exchange: UpstreamExchange) -> None:
         kinds = (send, status(source.choice(statuses)), body(source.choice(bodies)))
         await source.choices(kinds, (5, 1, 4))[0](exchange)
 

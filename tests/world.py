@@ -167,7 +167,7 @@ class World:
             self.log.add(module, zip_h1(module, data), hash_go_mod(mod))
         return module
 
-    def asked(self, part: str) -> int:
+    def request_count(self, part: str) -> int:
         """Return how many upstream requests had a path that contains `part`."""
         return sum(part in path for path in self.upstream.requests)
 
@@ -258,7 +258,7 @@ async def wait_offered(client: Client, module: ModuleVersion = WIDGET) -> None:
         await wait_until(partial(client.node.mesh.lookups.locate, FileKey(module, kind)), interval=POLL_INTERVAL)
 
 
-async def wait_met(*clients: Client) -> None:
+async def wait_until_connected(*clients: Client) -> None:
     """Wait until each of these nodes considers all the others alive."""
     ids = {client.node.node_id for client in clients}
 

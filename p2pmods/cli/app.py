@@ -97,7 +97,7 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
 @yes_option
 @with_settings
 def init(
-    flags: Flags, team: str | None, patterns: str | None, public: bool, build_cache: bool | None, is_sure: bool
+    flags: Flags, team: str | None, patterns: str | None, public: bool, build_cache: bool | None, assume_yes: bool
 ) -> None:
     """Set up this machine, and optionally create a team.
 
@@ -117,7 +117,7 @@ def init(
     from p2pmods.cli.init_plan import Request
 
     request = Request(flags, name=team, private=patterns, public=public, build_cache=build_cache)
-    init(request, skip_confirmation=is_sure)
+    init(request, skip_confirmation=assume_yes)
 
 
 @app.command()
@@ -126,7 +126,7 @@ def init(
 @build_cache_option
 @yes_option
 @with_settings
-def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool | None, is_sure: bool) -> None:
+def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool | None, assume_yes: bool) -> None:
     """Set up this machine and join a team.
 
     Does everything that `p2pmods init` does, but shares only with the team. INVITE is printed by `p2pmods team
@@ -139,7 +139,7 @@ def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool |
     from p2pmods.cli.commands.init import init
     from p2pmods.cli.init_plan import Request
 
-    init(Request(flags, invite=" ".join(words), public=public, build_cache=build_cache), skip_confirmation=is_sure)
+    init(Request(flags, invite=" ".join(words), public=public, build_cache=build_cache), skip_confirmation=assume_yes)
 
 
 @app.command()
@@ -701,7 +701,7 @@ def logs(data: Path | None, follow: bool, lines: int) -> int:
 @app.command()
 @yes_option
 @data_option
-def uninstall(data: Path | None, is_sure: bool) -> int:
+def uninstall(data: Path | None, assume_yes: bool) -> int:
     """Remove p2pmods's service, settings and data.
 
     Lists what it will remove and asks for confirmation. It then restores your Go settings, stops the node, deletes
@@ -712,7 +712,7 @@ def uninstall(data: Path | None, is_sure: bool) -> int:
     """
     from p2pmods.cli.commands.uninstall import uninstall
 
-    return uninstall(data, skip_confirmation=is_sure)
+    return uninstall(data, skip_confirmation=assume_yes)
 
 
 @app.command()

@@ -260,9 +260,9 @@ def build_cache(ctx: click.Context) -> None:
         "ask on a terminal, otherwise no",
     ),
 )
-@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--yes", "assume_yes", is_flag=True, help="Do not ask for confirmation.")
 @data_option
-def build_cache_on(trimpath: bool | None, is_sure: bool, data: Path | None) -> None:
+def build_cache_on(trimpath: bool | None, assume_yes: bool, data: Path | None) -> None:
     """Enable the shared build cache.
 
     The node shares compiled packages of the standard library and of your dependencies with teammates, never your
@@ -275,7 +275,7 @@ def build_cache_on(trimpath: bool | None, is_sure: bool, data: Path | None) -> N
     """
     from p2pmods.cli.commands.build_cache import on
 
-    on(data, trimpath=trimpath, skip_confirmation=is_sure)
+    on(data, trimpath=trimpath, skip_confirmation=assume_yes)
 
 
 @build_cache.command(name="off")
@@ -436,7 +436,7 @@ def clear_alarms(names: tuple[str, ...], everything: bool, data: Path | None, as
 )
 @yes_option
 @data_option
-def unfreeze_alarms(trust: str, is_sure: bool, data: Path | None) -> None:
+def unfreeze_alarms(trust: str, assume_yes: bool, data: Path | None) -> None:
     """Accept records from a frozen checksum database again.
 
     The node freezes a checksum database that has signed two conflicting trees. First find out which tree other users
@@ -448,7 +448,7 @@ def unfreeze_alarms(trust: str, is_sure: bool, data: Path | None) -> None:
     """
     from p2pmods.cli.commands.unfreeze import unfreeze
 
-    unfreeze(data, trusts_local=trust == "local", skip_confirmation=is_sure)
+    unfreeze(data, trusts_local=trust == "local", skip_confirmation=assume_yes)
 
 
 @click.group(cls=NodeGroup, invoke_without_command=True)

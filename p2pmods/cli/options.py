@@ -58,7 +58,7 @@ build_cache_option = click.option(
         "ask on a terminal, otherwise no",
     ),
 )
-yes_option = click.option("-y", "--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+yes_option = click.option("-y", "--yes", "assume_yes", is_flag=True, help="Do not ask for confirmation.")
 patterns_option = click.option(
     "--private",
     "patterns",

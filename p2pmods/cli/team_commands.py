@@ -49,7 +49,7 @@ def team(ctx: click.Context) -> None:
 @yes_option
 @with_settings
 def team_create(
-    flags: Flags, team_name: str, patterns: str | None, public: bool, build_cache: bool | None, is_sure: bool
+    flags: Flags, team_name: str, patterns: str | None, public: bool, build_cache: bool | None, assume_yes: bool
 ) -> None:
     """Set up this machine and create a team that it administers.
 
@@ -67,7 +67,7 @@ def team_create(
     request = Request(
         flags, team_name, patterns, public=public, build_cache=build_cache, recovery_code=new_recovery_code()
     )
-    init(request, skip_confirmation=is_sure)
+    init(request, skip_confirmation=assume_yes)
 
 
 @team.command(name="setup")
@@ -79,7 +79,7 @@ def team_create(
 @click.option("--team", "team_name", metavar="NAME", help=_TEAM_HELP)  # `name` is a node flag.
 @yes_option
 @with_settings
-def team_setup(flags: Flags, public: bool | None, team_name: str | None, is_sure: bool) -> None:
+def team_setup(flags: Flags, public: bool | None, team_name: str | None, assume_yes: bool) -> None:
     """Set up this machine again for its team.
 
     Saves this shell's variables for the service, repairs Go's settings, and asks again whether to share private
@@ -91,7 +91,7 @@ def team_setup(flags: Flags, public: bool | None, team_name: str | None, is_sure
     """
     from p2pmods.cli.commands.init import repeat_for_team
 
-    repeat_for_team(flags, team_name, public=public, skip_confirmation=is_sure)
+    repeat_for_team(flags, team_name, public=public, skip_confirmation=assume_yes)
 
 
 @team.command(name="invite")
@@ -149,7 +149,7 @@ def team_list(name: str | None, data: Path | None, as_json: bool) -> None:
 @_team_option
 @yes_option
 @data_option
-def team_remove(member: str, name: str | None, is_sure: bool, data: Path | None) -> None:
+def team_remove(member: str, name: str | None, assume_yes: bool, data: Path | None) -> None:
     """Remove a member or a CI value.
 
     NAME is a machine's name or ID, or the label of a CI value. The machine may also be one that has left, or that
@@ -161,7 +161,7 @@ def team_remove(member: str, name: str | None, is_sure: bool, data: Path | None)
     """
     from p2pmods.cli.commands.team_membership import remove
 
-    remove(member, name, data, skip_confirmation=is_sure)
+    remove(member, name, data, skip_confirmation=assume_yes)
 
 
 @team.command(name="approve")
@@ -169,7 +169,7 @@ def team_remove(member: str, name: str | None, is_sure: bool, data: Path | None)
 @_team_option
 @yes_option
 @data_option
-def team_approve(members: tuple[str, ...], name: str | None, is_sure: bool, data: Path | None) -> None:
+def team_approve(members: tuple[str, ...], name: str | None, assume_yes: bool, data: Path | None) -> None:
     """Admit a machine that waits for approval.
 
     A machine waits if it joined while an administrator elsewhere was removing a member. NAME is its name or ID from
@@ -180,14 +180,14 @@ def team_approve(members: tuple[str, ...], name: str | None, is_sure: bool, data
     """
     from p2pmods.cli.commands.team_membership import approve
 
-    approve(members, name, data, skip_confirmation=is_sure)
+    approve(members, name, data, skip_confirmation=assume_yes)
 
 
 @team.command(name="leave")
 @_team_option
 @yes_option
 @data_option
-def team_leave(name: str | None, is_sure: bool, data: Path | None) -> None:
+def team_leave(name: str | None, assume_yes: bool, data: Path | None) -> None:
     """Leave the team and restore Go's settings.
 
     Tells the online members, and deletes the team's secret from this machine. If the node is in no other swarm, the
@@ -198,7 +198,7 @@ def team_leave(name: str | None, is_sure: bool, data: Path | None) -> None:
     """
     from p2pmods.cli.commands.team_leave import leave
 
-    leave(name, data, skip_confirmation=is_sure)
+    leave(name, data, skip_confirmation=assume_yes)
 
 
 @team.group(cls=CommandGroup, invoke_without_command=True)
@@ -277,7 +277,7 @@ def policy(ctx: click.Context, name: str | None, data: Path | None) -> None:
 @_team_option
 @yes_option
 @data_option
-def policy_set(file: Path, name: str | None, is_sure: bool, data: Path | None) -> None:
+def policy_set(file: Path, name: str | None, assume_yes: bool, data: Path | None) -> None:
     """Replace the team's policy.
 
     First shows the difference, and the members whose projects need a version that the new policy denies. Online
@@ -288,14 +288,14 @@ def policy_set(file: Path, name: str | None, is_sure: bool, data: Path | None) -
     """
     from p2pmods.cli.commands.team_policy import replace_policy
 
-    replace_policy(file, name, data, skip_confirmation=is_sure)
+    replace_policy(file, name, data, skip_confirmation=assume_yes)
 
 
 @policy.command(name="accept")
 @_team_option
 @yes_option
 @data_option
-def policy_accept(name: str | None, is_sure: bool, data: Path | None) -> None:
+def policy_accept(name: str | None, assume_yes: bool, data: Path | None) -> None:
     """Accept the new private paths in the team's policy.
 
     The checksum database does not verify private modules, so a policy cannot make a path private without your
@@ -306,4 +306,4 @@ def policy_accept(name: str | None, is_sure: bool, data: Path | None) -> None:
     """
     from p2pmods.cli.commands.team_policy import accept
 
-    accept(name, data, skip_confirmation=is_sure)
+    accept(name, data, skip_confirmation=assume_yes)

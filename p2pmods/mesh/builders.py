@@ -19,7 +19,7 @@ from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
-from p2pmods.mesh.directory.seed_requests import Replication
+from p2pmods.mesh.directory.seed_requests import SeedRequests
 from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
 from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
@@ -318,7 +318,7 @@ class DirectoryParts:
     lookups: LookupClient
     zip_claims: OpenClaims
     store_advertiser: StoreAdvertiser
-    replication: Replication
+    replication: SeedRequests
     version_lists: NeighborVersions
     manifests: TeamManifests
 
@@ -358,7 +358,7 @@ def build_directory(
         on_notice=on_notice,
     )
     zip_claims: OpenClaims = OpenClaims(swarm, client, claims, context.capabilities, lambda: records.record.raw)
-    replication = Replication(swarm, links, records, rendezvous, is_local_or_internal, policy, limits.seeds)
+    replication = SeedRequests(swarm, links, records, rendezvous, is_local_or_internal, policy, limits.seeds)
     store_advertiser = StoreAdvertiser(
         inputs.store, policy, coordinator.advertiser, swarm, client.wake, replication.fetched, limits.seeds
     )

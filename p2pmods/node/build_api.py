@@ -42,7 +42,7 @@ from p2pmods.node.http_servers import Https, HttpServers
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.base.httpd.message import Exchange, Request, Response
+    from p2pmods.base.httpd.message import HttpExchange, Request, Response
     from p2pmods.base.httpd.parser import ServerLimits
     from p2pmods.node.api.endpoints.endpoint import Endpoint
     from p2pmods.node.build_control import ControlParts
@@ -266,7 +266,7 @@ def _build_server(
             return probes.respond(request.path)
         return app.handle(request)
 
-    def record(exchange: Exchange) -> None:
+    def record(exchange: HttpExchange) -> None:
         counts.record(exchange)
         if access_log is not None:
             access_log.record(exchange, app.describe)

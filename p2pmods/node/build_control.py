@@ -82,7 +82,7 @@ def build_control(
         sumdb.client,
         fetch.failures,
         core.swarms.commands,
-        needs_policy_check=fetch.policy_check.needs_probe,
+        needs_block_check=fetch.block_check.needs_probe,
     )
     upstream.client.on_offline(lambda: log.info(commands.outage()))
     private_modules = None if fetch.peers is None else fetch.peers.private_modules

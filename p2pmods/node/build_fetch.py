@@ -12,7 +12,7 @@ from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
 from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
-from p2pmods.proxy.fetch.cache_contents import Copy, LocalFiles
+from p2pmods.proxy.fetch.cache_contents import CachedCopy, LocalFiles
 from p2pmods.proxy.fetch.delta import Deltas
 from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
@@ -21,7 +21,7 @@ from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.proxy.fetch.recent_failures import RecentFailures
 from p2pmods.proxy.fetch.sources import Peers, Sources
-from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
 from p2pmods.proxy.fetch.version_cooldown import Cooldown
 from p2pmods.proxy.fetch.version_lists import VersionLists
 from p2pmods.proxy.fetch.withdrawals import Withdrawals
@@ -51,7 +51,7 @@ class FetchParts:
     projects: Projects
     used_files: UsedFiles
     project_reports: ProjectReports
-    policy_check: PolicyCheck
+    block_check: UpstreamBlockCheck
     withdrawals: Withdrawals
 
 
@@ -67,11 +67,11 @@ def build_fetch(
     config, store, background, limits = context.config, context.store, context.background, context.limits
     peers = _build_peers(context, core, upstream, sumdb, ingest)
 
-    def in_memory(key: FileKey) -> Iterator[Copy]:
+    def in_memory(key: FileKey) -> Iterator[CachedCopy]:
         results = ingest.write_behind.get(key), None if peers is None else peers.metadata_cache.get(key)
-        yield from (Copy(result.h1, result.provider) for result in results if result is not None)
+        yield from (CachedCopy(result.h1, result.provider) for result in results if result is not None)
         if (h1 := ingest.deferred_proofs.hash_of(key)) is not None:
-            yield Copy(h1)
+            yield CachedCopy(h1)
 
     local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
@@ -79,7 +79,7 @@ def build_fetch(
     used_files = UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects)
     withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
     projects.on_changed = withdrawals.update_alarms
-    policy_check = PolicyCheck(
+    block_check = UpstreamBlockCheck(
         store, upstream.client, withdrawals, ingest.prover, background, privacy=core.privacy, limits=limits.policy
     )
     bucket_modules = None
@@ -89,7 +89,7 @@ def build_fetch(
             ingest.ingester,
             ingest.prover,
             ingest.deferred_proofs,
-            policy_check,
+            block_check,
             privacy=core.privacy,
             limits=limits.search,
         )
@@ -119,7 +119,7 @@ def build_fetch(
         prover=ingest.prover,
         ingester=ingest.ingester,
         write_behind=ingest.write_behind,
-        policy_check=policy_check,
+        block_check=block_check,
         nursery=background,
         limits=limits.search,
     )
@@ -146,7 +146,7 @@ def build_fetch(
         project_reports=ProjectReports(
             projects, Follower(projects, context.environ, limits.projects), used_files, store, local_files
         ),
-        policy_check=policy_check,
+        block_check=block_check,
         withdrawals=withdrawals,
     )
 
@@ -192,7 +192,7 @@ def _build_prefetcher(
     return Prefetcher(
         fetcher,
         local_files,
-        sources.policy_check,
+        sources.block_check,
         ingest.burst,
         sources.nursery,
         privacy=core.privacy,

@@ -150,7 +150,7 @@ def _add_replicator(
     sumdb: SumdbParts,
     fetch: FetchParts,
 ) -> None:
-    from p2pmods.builds.replication.exchange import Exchange
+    from p2pmods.builds.replication.exchange import CatalogExchange
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.plan import Planner, Role
     from p2pmods.builds.replication.replicator import Replicator
@@ -161,7 +161,7 @@ def _add_replicator(
         is_agreed = name in _agreed_teams(context, core)
         return Role(announces=is_agreed, keeps=is_agreed or (config.seed and config.replicate is None))
 
-    exchange = Exchange(config.data, core.swarms.meshes, limits)
+    exchange = CatalogExchange(config.data, core.swarms.meshes, limits)
     extras = Extras(fetch.projects, fetch.used_files, core.privacy)
     budget = partial(_disk_budget, context)
     planner = Planner(

@@ -61,7 +61,7 @@ def build_sharing(
     signer = ManifestSigner(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
     writer = _build_bucket_writer(context, core, sumdb, ingest, signer, bucket)
     reports = WithdrawalReports(
-        fetch.policy_check, swarms.meshes, fetch.local_files, writer, background, limits.policy
+        fetch.block_check, swarms.meshes, fetch.local_files, writer, background, limits.policy
     )
     fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal
     bucket_report = partial(_bucket_report, context.config, reader, writer)
@@ -88,7 +88,7 @@ def build_sharing(
         upstream.client.on_suspicion(partial(_check_teammates, swarms))
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy, fetch.local_files, fetch.fetcher, signer)
-    share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
+    share = Share(files, fetch.block_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
     return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer, bucket_report=bucket_report)
 
 

@@ -16,7 +16,7 @@ import trio
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.go.gomod.version_list import format_list, latest
-from p2pmods.testing.upstream_faults import Exchange, FakeRequest, FakeResponse, Fault, send, text_response
+from p2pmods.testing.upstream_faults import FakeRequest, FakeResponse, Fault, UpstreamExchange, send, text_response
 
 if TYPE_CHECKING:
     import ssl
@@ -147,7 +147,7 @@ class FakeUpstream:
             while (request := await _read_request(stream, buffer)) is not None:
                 self.log.append(request)
                 whole = partial(self.respond, replace(request, headers={}))
-                exchange = Exchange(stream, tcp, request, self.respond(request), whole, self.url)
+                exchange = UpstreamExchange(stream, tcp, request, self.respond(request), whole, self.url)
                 self.refused += not is_admitted
                 await (self._fault_for(request) if is_admitted else self._refusal)(exchange)
         except (trio.BrokenResourceError, trio.ClosedResourceError, _Hangup):

@@ -37,7 +37,7 @@ class FakeResponse:
 
 
 @dataclass(frozen=True, slots=True)
-class Exchange:
+class UpstreamExchange:
     """A request, the response that a correct proxy would send, and the connection to send it on.
 
     `full_response` returns that response as if no range had been requested. `base` is the server's URL.
@@ -63,14 +63,14 @@ class Exchange:
         raise trio.ClosedResourceError
 
 
-Fault = Callable[[Exchange], Awaitable[None]]
+Fault = Callable[[UpstreamExchange], Awaitable[None]]
 
 
 def text_response(status: int, text: str) -> FakeResponse:
     return FakeResponse(status, f"{text}\n".encode(), {"Content-Type": "text/plain; charset=utf-8"})
 
 
-async def send(exchange: Exchange) -> None:
+async def send(exchange: UpstreamExchange) -> None:
     """Send the correct response, without any fault."""
     await exchange.send_head(exchange.response)
     if exchange.request.method != "HEAD":
@@ -78,7 +78,7 @@ async def send(exchange: Exchange) -> None:
 
 
 def _respond_with(response: FakeResponse) -> Fault:
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await send(replace(exchange, response=response))
 
     return fault
@@ -105,7 +105,7 @@ def redirect(location: str, code: int = 302) -> Fault:
 
 
 def redirect_loop() -> Fault:
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         location = f"{exchange.base}{exchange.request.path}"
         await send(replace(exchange, response=FakeResponse(302, b"", {"Location": location})))
 
@@ -115,7 +115,7 @@ def redirect_loop() -> Fault:
 def redirects(times: int) -> Fault:
     """Return a fault that redirects `times` times, each time to a longer query, and then responds correctly."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         path = exchange.request.path
         if path.count("&hop") >= times:
             await send(exchange)
@@ -129,7 +129,7 @@ def redirects(times: int) -> Fault:
 def only_if(is_allowed: Callable[[FakeRequest], bool], otherwise: Fault) -> Fault:
     """Return a fault that responds correctly if `is_allowed` accepts the request, and else applies `otherwise`."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await (send if is_allowed(exchange.request) else otherwise)(exchange)
 
     return fault
@@ -138,7 +138,7 @@ def only_if(is_allowed: Callable[[FakeRequest], bool], otherwise: Fault) -> Faul
 def gzipped() -> Fault:
     """Return a fault that compresses every body, whether or not the client accepts gzip."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         response = exchange.response
         headers = {**response.headers, "Content-Encoding": "gzip"}
         await send(replace(exchange, response=replace(response, body=gzip.compress(response.body), headers=headers)))
@@ -149,7 +149,7 @@ def gzipped() -> Fault:
 def wrong_length(extra: int) -> Fault:
     """Return a fault that overstates the Content-Length by `extra` bytes and then closes the connection."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         response = exchange.response
         length = {"Content-Length": str(len(response.body) + extra)}
         await send(replace(exchange, response=replace(response, headers={**response.headers, **length})))
@@ -161,7 +161,7 @@ def wrong_length(extra: int) -> Fault:
 def truncated(at: int) -> Fault:
     """Return a fault that closes the connection after `at` bytes of the body."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(exchange.response.body[:at])
         await exchange.stream.aclose()
@@ -175,7 +175,7 @@ def reset(at: int | None = None) -> Fault:
     The reset may discard the last of those bytes.
     """
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         if at is not None:
             await exchange.send_head(exchange.response)
             await exchange.stream.send_all(exchange.response.body[:at])
@@ -187,7 +187,7 @@ def reset(at: int | None = None) -> Fault:
 def ignore_range() -> Fault:
     """Return a fault that ignores Range and responds with 200 and the whole file."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await send(replace(exchange, response=exchange.full_response()))
 
     return fault
@@ -196,7 +196,7 @@ def ignore_range() -> Fault:
 def late(seconds: float) -> Fault:
     """Return a fault that responds correctly after a delay of `seconds`."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await trio.sleep(seconds)
         await send(exchange)
 
@@ -206,7 +206,7 @@ def late(seconds: float) -> Fault:
 def hang() -> Fault:
     """Return a fault that never responds."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await trio.sleep_forever()
 
     return fault
@@ -215,7 +215,7 @@ def hang() -> Fault:
 def stall(at: int) -> Fault:
     """Return a fault that sends `at` bytes of the body and then hangs."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(exchange.response.body[:at])
         await trio.sleep_forever()
@@ -226,7 +226,7 @@ def stall(at: int) -> Fault:
 def pause(at: int, seconds: float) -> Fault:
     """Return a fault that sends `at` bytes of the body, waits for `seconds`, and sends the rest."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(exchange.response.body[:at])
         await trio.sleep(seconds)
@@ -238,7 +238,7 @@ def pause(at: int, seconds: float) -> Fault:
 def trickle(piece: int = 1, every: float = 1.0) -> Fault:
     """Return a fault that sends `piece` bytes once per `every` seconds, which simulates a slow connection."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         content = exchange.response.body
         for start in range(0, len(content), piece):
@@ -251,7 +251,7 @@ def trickle(piece: int = 1, every: float = 1.0) -> Fault:
 def endless(start: bytes = b"PK\x03\x04") -> Fault:
     """Return a fault that sends an endless body without a Content-Length."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await exchange.send_head(FakeResponse(200, b"", {"Content-Length": "", "Connection": "close"}))
         await exchange.stream.send_all(start)
         while True:

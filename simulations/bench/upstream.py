@@ -25,7 +25,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.testing.upstream_faults import FakeRequest, FakeResponse, send
 
 if TYPE_CHECKING:
-    from p2pmods.testing.upstream_faults import Exchange, Fault
+    from p2pmods.testing.upstream_faults import Fault, UpstreamExchange
 
 LARGE: Final = ModuleVersion("example.org/bench/large", "v1.0.0")
 HUGE: Final = ModuleVersion("example.org/bench/huge", "v1.0.0")
@@ -103,7 +103,7 @@ def _small_zip(module: ModuleVersion, seed: int) -> bytes:
 def delayed(seconds: float) -> Fault:
     """Return a fault that responds normally after a delay."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         await trio.sleep(seconds)
         await send(exchange)
 

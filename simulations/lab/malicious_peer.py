@@ -22,10 +22,10 @@ from p2pmods.protocol.directory.messages import (
     Advert,
     AdvertAck,
     Claim,
-    Holder,
     Location,
     Lookup,
     LookupReply,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -119,8 +119,8 @@ class Eve:
 
     # Dishonest responses.
 
-    def holder(self, data: bytes, sha256: bytes) -> Holder:
-        return Holder(self.node_id, sha256, len(data), 0)
+    def holder(self, data: bytes, sha256: bytes) -> Provider:
+        return Provider(self.node_id, sha256, len(data), 0)
 
     def pretend_to_have(self, data: bytes, sha256: bytes) -> None:
         """Answer every `Claim` by naming herself as the provider of a zip with these bytes."""

@@ -17,7 +17,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from tests.mesh.hostile_peer import versions_at
 from tests.polling import wait_until
-from tests.world import wait_met
+from tests.world import wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -33,7 +33,7 @@ async def behind_a_portal(room: Cluster, *others: Client) -> AsyncIterator[tuple
     portal.fault("", faults.login_page())
     async with portal.running():
         bob = await room.start("bob", *others, upstream=portal.url)
-        await wait_met(bob, *others)
+        await wait_until_connected(bob, *others)
         yield bob, portal
 
 
@@ -65,7 +65,7 @@ async def test_fetcher_reports_whether_its_upstream_was_unreachable(
     monkeypatch.setattr(Claimant, "failed", record_failure)
     ann = await cluster.start("ann")
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     module = world.publish()
     world.upstream.fault("v1.0.0.zip", fault)
     assert (await bob.file(module, "zip")).status_code in (403, 404)
@@ -120,4 +120,4 @@ async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, cluster:
         nursery.start_soon(ask_bob)
         await wait_until(lambda: any(path.endswith(".zip") for path in portal.requests))
         assert (await ann.file(module, "zip")).status_code == 200
-    assert world.asked(".zip") == 1
+    assert world.request_count(".zip") == 1

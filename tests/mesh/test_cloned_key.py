@@ -15,7 +15,7 @@ from p2pmods.node import swarm_runner
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from tests.mesh.test_two_nodes import download
 from tests.polling import wait_until
-from tests.world import Client, Cluster, World, wait_met, wait_offered
+from tests.world import Client, Cluster, World, wait_offered, wait_until_connected
 
 SEED = (6974).to_bytes(32, "big")  # gives a low node ID, so that Ann hears from both clones immediately
 CLONED = node_id(parse_key(format_key(SEED)))
@@ -38,7 +38,7 @@ async def test_cloned_nodes_get_different_keys_and_work(world: World, cluster: C
     bob = await start_from_image(world, cluster, "bob", ann)
     copy = await start_from_image(world, cluster, "copy", ann)
     await wait_until(lambda: len({ann.node.node_id, bob.node.node_id, copy.node.node_id}) == 3)
-    await wait_met(ann, bob, copy)
+    await wait_until_connected(ann, bob, copy)
     for client in (bob, copy):
         await wait_offered(client)
         assert (await download(client))["zip"] == "peer"  # through the same API client as before

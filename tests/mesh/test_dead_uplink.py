@@ -8,7 +8,7 @@ import trio
 
 from tests.mesh.test_two_nodes import FROM_PEERS, download
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
-from tests.world import WIDGET, wait_met, wait_offered
+from tests.world import WIDGET, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from tests.world import Cluster, World
@@ -27,7 +27,7 @@ async def test_download_from_a_peer_does_not_wait_for_a_dead_uplink(world: World
     latest.write_bytes(world.log.respond(f"/sumdb/{world.log.name}/latest")[1])
     with unresponsive_listener() as dead:
         bob = await cluster.start("bob", ann, upstream=url_of(dead), gopath=str(world.directory / "go"))
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         await wait_offered(bob)
         with trio.fail_after(5):
             assert await download(bob) == FROM_PEERS

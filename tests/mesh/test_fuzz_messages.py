@@ -21,7 +21,7 @@ from tests.fuzz_messages import MessageFuzzer
 from tests.mesh.hostile_peer import TOKEN, digest, open_eve, versions_at
 from tests.mesh.test_two_nodes import download
 from tests.test_protocol_docs import MESSAGES
-from tests.world import SWARM, WIDGET, open_cluster, wait_met, wait_offered, zip_h1
+from tests.world import SWARM, WIDGET, open_cluster, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -98,13 +98,13 @@ async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path)
         ann = await room.start("ann", replicate="team")
         await download(ann)
         bob = await room.start("bob", ann, replicate="team")
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         async with open_eve(tmp_path / "eve", ann) as eve:
             source = fuzzer(world, eve, ann, bob)
             await send(eve, ann, source, COUNT)
             assert eve.links.statistics().dialed < COUNT / 20  # The links stay open.
         assert ann.node.mesh is not None
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         await wait_offered(bob)
         assert (await download(bob))["zip"] in ("peer", "upstream")
 

@@ -104,7 +104,7 @@ async def test_leaf_downloads_while_another_leaf_fetches(world: World, cluster: 
     _, leo, mia = await start_leaves(cluster)
     world.upstream.fault("v1.0.0.zip", faults.trickle(size // 20, 0.1))
     assert sorted(await fetch_all([leo, mia])) == ["peer", "upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 async def test_a_leaf_gets_by_hash_what_only_another_leaf_has(world: World, cluster: Cluster) -> None:

@@ -28,11 +28,11 @@ from p2pmods.protocol.directory.messages import (
     Grant,
     GrantIntent,
     GrantIntentReply,
-    Holder,
     Holding,
     Location,
     Lookup,
     LookupReply,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -155,7 +155,7 @@ async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, genuine_mod))
 
-    async def late(exchange: faults.Exchange) -> None:
+    async def late(exchange: faults.UpstreamExchange) -> None:
         await trio.sleep(1)
         await faults.send(exchange)
 
@@ -266,7 +266,7 @@ async def test_useless_home_is_not_banned(scene: Scene, way: str) -> None:
 
 @pytest.mark.parametrize(("upstream_takes", "source"), [(0.0, "upstream"), (0.5, "peer")])
 async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstream_takes: float, source: str) -> None:
-    async def late(exchange: faults.Exchange) -> None:
+    async def late(exchange: faults.UpstreamExchange) -> None:
         await trio.sleep(upstream_takes)
         await faults.send(exchange)
 
@@ -349,12 +349,12 @@ UNKNOWN_KEY = Ed25519PrivateKey.from_private_bytes(b"\x77" * 32)
 def useless_claim_responses(eve: Eve, ann: Client) -> dict[str, object]:
     """Return useless responses to a Claim from Ann, by name."""
     unknown_node, data = node_id(UNKNOWN_KEY), b"zip"
-    invented = tuple([Holder(node_id(key), digest(data), 3, 0) for key in invented_keys(8)])
+    invented = tuple([Provider(node_id(key), digest(data), 3, 0) for key in invented_keys(8)])
     key = SWARM.object_key(ModuleVersion("example.org/acme/other", "v1.0.0"))
     return {
         "invented holders": Providers(invented, (b"", b"\xc1", bytes(600))),
         "nobody": Providers((), ()),
-        "ann herself": Providers((Holder(ann.node.node_id, digest(data), 3, 0),), ()),
+        "ann herself": Providers((Provider(ann.node.node_id, digest(data), 3, 0),), ()),
         "wait for ann herself": Wait(ActiveDownload(ann.node.node_id, TOKEN, 0), limited=False, record=None),
         "wait for one invented": Wait(ActiveDownload(unknown_node, TOKEN, 0), limited=False, record=b"\xc1"),
         "a grant to eve": Grant(sign_lease(eve.key, key, eve.node_id, TOKEN)),
@@ -441,7 +441,7 @@ async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
     async def grant(call: PeerRequest) -> None:
         await call.reply(Grant(sign_lease(scene.eve.key, key, scene.ann.node.node_id, TOKEN)))
 
-    async def slowly(exchange: faults.Exchange) -> None:
+    async def slowly(exchange: faults.UpstreamExchange) -> None:
         started.set()
         await faults.trickle(50, 0.05)(exchange)
 
@@ -464,7 +464,7 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
     eve = scene.eve
     started = trio.Event()
 
-    async def slowly(exchange: faults.Exchange) -> None:
+    async def slowly(exchange: faults.UpstreamExchange) -> None:
         started.set()
         await faults.trickle(50, 0.05)(exchange)
 
@@ -491,7 +491,7 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
         for notice in [notice for token in tokens for notice in notices(token)]:
             await eve.tell(scene.ann, notice)
         assert (await eve.ask(scene.ann, AskHead(scene.world.log.name, None))).message is not None
-    assert scene.world.asked(f"{module.version}.zip") == 1
+    assert scene.world.request_count(f"{module.version}.zip") == 1
     assert eve.count(GetFile) == 0
 
 
@@ -506,7 +506,7 @@ async def test_home_of_an_older_version_may_grant_at_once(scene: Scene) -> None:
 @pytest.mark.parametrize("way", ["too few", "of another kind", "holders that do not exist"])
 async def test_bad_lookup_response_during_an_outage_yields_not_found(scene: Scene, way: str) -> None:
     module = scene.next_version()
-    holder = Holder(node_id(UNKNOWN_KEY), bytes(32), 3, 0)
+    holder = Provider(node_id(UNKNOWN_KEY), bytes(32), 3, 0)
     answers: dict[str, object] = {
         "too few": LookupReply((), (b"\xc1",)),
         "of another kind": MetadataHead(READY),
@@ -572,7 +572,7 @@ async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: py
         await waits.wait()
     assert scene.eve.count(Renew)
     assert not scene.eve.count(Release)
-    assert not scene.world.asked(f"/lookup/{module.path}")
+    assert not scene.world.request_count(f"/lookup/{module.path}")
     over.set()
     await wait_until(lambda: scene.eve.count(Release))
     release = next(message for message in scene.eve.received if isinstance(message, Release))

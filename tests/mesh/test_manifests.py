@@ -209,4 +209,4 @@ async def test_unsigned_module_is_fetched_by_its_go_sum_hash(world: World, clust
     get = await command(bob, go_sum(world, LIB))
     responses = [await get(LIB, kind) for kind in ("info", "mod", "zip")]
     assert [response.status_code for response in responses] == [200] * 3
-    assert world.asked(LIB.path) == 0, "the origin must not be contacted"
+    assert world.request_count(LIB.path) == 0, "the origin must not be contacted"

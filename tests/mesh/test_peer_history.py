@@ -7,7 +7,7 @@ from p2pmods.mesh.directory import metadata_and_lookups
 from p2pmods.mesh.directory.metadata_and_lookups import LastSeen, Sighting
 from p2pmods.mesh.transfer import byte_counts
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.protocol.directory.messages import Holder
+from p2pmods.protocol.directory.messages import Provider
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.types import FileTraffic
 from tests.mesh.world import KEYS
@@ -16,8 +16,8 @@ ANN, BOB = map(node_id, KEYS[:2])
 ZIP = FileKey(ModuleVersion("example.com/a", "v1.0.0"), FileKind.ZIP)
 
 
-def holder(node: str) -> Holder:
-    return Holder(node, bytes(32), 5, 0)
+def holder(node: str) -> Provider:
+    return Provider(node, bytes(32), 5, 0)
 
 
 def test_counts_by_peer_and_in_total() -> None:

@@ -27,7 +27,7 @@ from p2pmods.store.trust.file_verification import ExpectedHash
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, wait_met, wait_offered, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -110,7 +110,7 @@ async def test_dashboard_shows_a_peer_in_two_teams_once(world: World, cluster: C
 async def test_new_files_are_still_advertised_in_the_configured_swarm(world: World, cluster: Cluster) -> None:
     ann = await cluster.start("ann")
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     await join(ann)
     await join(ann, swarm=PrivateSwarm("other", b"\xee" * 32))
     await ann.control("DELETE", "swarms/other")
@@ -164,7 +164,7 @@ async def test_private_modules_of_a_former_team_are_not_looked_up_in_the_sumdb(
 
     await wait_until(is_scanned, interval=0.02)
     assert counts[-1] == 0, "nothing is waiting to be verified"
-    assert not world.asked("widget")
+    assert not world.request_count("widget")
 
 
 async def test_teammates_are_asked_before_the_public_swarm(
@@ -230,7 +230,7 @@ async def test_team_hint_is_shown_only_to_a_node_without_teammates(world: World,
     world.publish()
     ann = await cluster.start("ann", offline=True)
     bob = await cluster.start("bob", ann, offline=True)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     assert bob.node.mesh is not None
     assert not await suggests_a_team(bob, go_sum(world)), "bob's configured swarm is a team"
     bob.node.mesh.policy.is_public = True
@@ -253,7 +253,7 @@ async def test_non_member_cannot_get_what_teammates_get(world: World, cluster: C
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
     eve = await cluster.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
-    await wait_met(ann, eve)
+    await wait_until_connected(ann, eve)
     assert await get_zip(eve, world) == 503
     await join(eve, ann, swarm=PrivateSwarm("office", b"\xee" * 32))
     assert (await members(ann), await members(eve)) == (0, 0), "the name alone gives no access"
@@ -287,7 +287,7 @@ async def test_peer_outside_the_team_is_refused_as_if_the_file_were_not_cached(
     """
     ann, bob = await start_separate_nodes(world, cluster)
     eve = await cluster.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
-    await wait_met(ann, eve)
+    await wait_until_connected(ann, eve)
     other = PrivateSwarm("other", b"\xee" * 32)
     for swarm in (other, TEAM):
         await join(ann, swarm=swarm)
@@ -316,7 +316,7 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
 ) -> None:
     ann, bob = await start_separate_nodes(world, cluster)
     eve = await cluster.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
-    await wait_met(bob, eve)
+    await wait_until_connected(bob, eve)
     await join(bob, swarm=TEAM)
     sent = []
     for mesh in (bob.node.mesh, *bob.node.swarms.meshes()[1:]):
@@ -351,19 +351,19 @@ async def test_private_path_is_never_sent_to_a_home(world: World, cluster: Clust
     await cluster.stop(bob)
     old = await cluster.start("old", swarm=f"office:{OFFICE.secret.hex()}")
     bob = await cluster.start("bob", old, swarm="public", offline=True)
-    await wait_met(old, bob)
+    await wait_until_connected(old, bob)
     assert bob.node.mesh is not None
     assert bob.node.mesh.policy.may_ask(WIDGET.path)
     assert await get_zip(bob, world) == 503
     assert (await bob.file(WIDGET, "mod")).status_code != 200
-    assert world.asked("widget") == 0
+    assert world.request_count("widget") == 0
     fill_module_cache(world, world.directory / "old-cache")
     await cluster.stop(old)
     cache = str(world.directory / "old-cache")
     old = await cluster.start("old", bob, swarm=f"office:{OFFICE.secret.hex()}", module_cache=cache, offline=True)
-    await wait_met(old, bob)
+    await wait_until_connected(old, bob)
     assert await get_zip(bob, world) == 200, "a cached file is still uploaded"
-    assert world.asked("widget") == 0
+    assert world.request_count("widget") == 0
 
 
 async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, cluster: Cluster) -> None:
@@ -375,7 +375,7 @@ async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, c
         for suffix in ("@v/list", "@latest", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
             assert (await bob.get(f"/{WIDGET.path}/{suffix}")).status_code != 200
         await bob.get(f"/sumdb/sum.example.org/lookup/{WIDGET}")
-        assert world.asked("widget") == 0
+        assert world.request_count("widget") == 0
         await cluster.stop(bob)
         bob = await cluster.start("bob", environ=environ)
     await bob.control("DELETE", "swarms/office")
@@ -495,7 +495,7 @@ async def test_node_excluded_from_the_public_swarm_joins_a_team_without_a_restar
     assert (await join(ann))["problem"] is None
     assert (await join(ann))["addresses"] == [ann.peer], "joining again is harmless"
     bob = await cluster.start("bob", ann, swarm=f"office:{OFFICE.secret.hex()}")
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     await download(ann)
     await ann.wait_proven()
     await wait_offered(bob)

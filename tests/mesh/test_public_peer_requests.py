@@ -93,7 +93,7 @@ async def test_relay_needs_a_proof_without_credentials(scene: Scene, monkeypatch
     module = scene.next_version()
     with pytest.raises(Unavailable, match="cannot verify"):
         await relay(scene, module)
-    assert scene.world.asked(module.version) == 0
+    assert scene.world.request_count(module.version) == 0
     assert (await scene.ann.status())["held"]["files"] == 0
 
 
@@ -149,7 +149,7 @@ async def test_stored_files_are_not_fetched_again_for_peers(
     await scene.ann.status()
     scene.world.upstream.clear_faults()
     assert (await get_metadata(scene, module)).mod == go_mod_for(module)
-    assert scene.world.asked(f"{module.version}.mod") == 1
+    assert scene.world.request_count(f"{module.version}.mod") == 1
 
 
 @pytest.mark.limits(for_peers=PeerFetchLimits(max_cache_bytes=4 * metadata_for_peers.ENTRY_OVERHEAD))
@@ -172,10 +172,10 @@ async def test_concurrent_requests_from_public_peers_are_limited(
     scene.world.upstream.fault(first.version, faults.hang())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(refused, scene.eve, scene.ann, metadata_request(first))
-        await wait_until(lambda: scene.world.asked(first.version))
+        await wait_until(lambda: scene.world.request_count(first.version))
         with trio.fail_after(5):
             await refused(scene.eve, scene.ann, metadata_request(second))
-        assert scene.world.asked(second.version) == 0
+        assert scene.world.request_count(second.version) == 0
         nursery.cancel_scope.cancel()
 
 
@@ -220,7 +220,7 @@ async def test_missing_files_are_cached_for_a_minute(scene: Scene) -> None:
     module = ModuleVersion("example.org/none", "v1.0.0")
     for _ in range(3):
         await refused(scene.eve, scene.ann, metadata_request(module))
-    assert scene.world.asked("/none/@v/") == 1
+    assert scene.world.request_count("/none/@v/") == 1
     assert (await scene.ann.status())["failures"] == []
 
 

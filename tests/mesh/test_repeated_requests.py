@@ -22,7 +22,7 @@ from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import fill_module_cache
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, noise, wait_met, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -88,7 +88,7 @@ async def test_zip_is_read_at_most_once_for_requests_with_other_hashes(
         next(cache.rglob("*.ziphash")).unlink()
     ann = await cluster.start("ann", module_cache=str(cache))
     eve = await cluster.start("eve", ann)
-    await wait_met(ann, eve)
+    await wait_until_connected(ann, eve)
     await request_repeatedly(eve, ann, WIDGET, GetByHash)
     assert len(reads) == (0 if has_ziphash else 1)
 
@@ -100,7 +100,7 @@ async def test_damaged_verified_zip_is_read_once_for_requests_by_name(
     cache = fill_module_cache(world, world.directory / "cache")
     ann = await cluster.start("ann", module_cache=str(cache))
     eve = await cluster.start("eve", ann)
-    await wait_met(ann, eve)
+    await wait_until_connected(ann, eve)
     assert (await ann.file(WIDGET, "mod")).status_code == 200  # This shows that the path is public.
 
     async def is_offered() -> bool:

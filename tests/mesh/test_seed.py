@@ -29,7 +29,7 @@ from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.polling import wait_until
-from tests.world import SWARM, WIDGET, noise, wait_met, wait_offered
+from tests.world import SWARM, WIDGET, noise, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,16 +92,16 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, cluster: Clu
     world.publish(SMALL)
     seed = await cluster.start("seed", seed=True, upstream="off")
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     await fetch(ann, WIDGET)
     await fetch(ann, SMALL, "mod")
     request_count = len(world.upstream.requests)
     await wait_copied(seed, WIDGET)
-    assert world.asked(".zip") == 1
+    assert world.request_count(".zip") == 1
     assert len(world.upstream.requests) == request_count, world.upstream.requests[request_count:]
     await cluster.stop(ann)
     bob = await cluster.start("bob", seed, offline=True)
-    await wait_met(seed, bob)
+    await wait_until_connected(seed, bob)
     for module, kinds in ((WIDGET, ("info", "mod", "zip")), (SMALL, ("mod",))):
         for kind in kinds:
             response = await bob.file(module, kind)
@@ -117,7 +117,7 @@ async def test_build_gets_a_large_zip_that_the_seed_is_still_copying(
     world.publish(WIDGET, noise(3 << 20))
     seed = await cluster.start("seed", seed=True, upstream="off")
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     downloads, both_started, download, send = [], trio.Event(), PieceClient.download, PieceServer._send
 
     async def counted_download(*arguments: Any) -> list[str]:
@@ -149,14 +149,14 @@ async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, cluster: Clu
     seed = await cluster.start("seed", seed=True, upstream="off")
     ann = await cluster.start("ann", seed)
     bob = await cluster.start("bob", seed, ann, upstream="off")
-    await wait_met(seed, ann, bob)
+    await wait_until_connected(seed, ann, bob)
     nodes = [node.node_id for node in (seed, ann, bob)]
     module = next(version for version in VERSIONS if first_home(version, nodes) == ann.node_id)
     world.publish(module)
     await fetch(bob, module, "mod")
     await wait_until(lambda: seed.node.store.indexed_copies(FileKey(module, FileKind.MOD)))
     assert not ann.node.store.indexed_copies(FileKey(module, FileKind.MOD))
-    assert world.asked(".mod") == 1
+    assert world.request_count(".mod") == 1
 
 
 async def request_replication(eve: Eve, seed: Client, *names: str) -> object:
@@ -182,7 +182,7 @@ async def test_only_new_public_verified_files_are_copied(
     seed = await cluster.start("seed", seed=True, upstream="off", private=private.path)
     ann = await cluster.start("ann", seed)
     bob = await cluster.start("bob", seed, ann)
-    await wait_met(seed, ann, bob)
+    await wait_until_connected(seed, ann, bob)
     await wait_offered(bob, before)
     for module in (private, unproven, plain):
         await fetch(ann, module)
@@ -200,7 +200,7 @@ async def test_copy_queue_survives_a_restart(world: World, cluster: Cluster) -> 
     world.publish()
     seed = await cluster.start("seed", seed=True)
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
     await cluster.stop(seed)
@@ -210,14 +210,14 @@ async def test_copy_queue_survives_a_restart(world: World, cluster: Cluster) -> 
     await cluster.stop(seed)
     seed = await cluster.start("seed", ann, seed=True)
     assert (await seed_report(seed))["copied"] == 1
-    assert world.asked(".zip") == 1
+    assert world.request_count(".zip") == 1
 
 
 async def test_files_fetched_while_paused_are_announced_later(world: World, cluster: Cluster) -> None:
     world.publish()
     seed = await cluster.start("seed", seed=True)
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     await ann.control("POST", "pause", {"paused": True})
     await fetch(ann, WIDGET)
     await ann.wait_proven()
@@ -241,7 +241,7 @@ async def test_failed_copy_is_retried(world: World, cluster: Cluster, monkeypatc
     world.publish()
     seed = await cluster.start("seed", seed=True)
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     assert ann.node.mesh is not None
     monkeypatch.setattr(
         ann.node.mesh.sender, "policy", SimpleNamespace(is_uploading=False, may_look_up=lambda _: True)
@@ -250,7 +250,7 @@ async def test_failed_copy_is_retried(world: World, cluster: Cluster, monkeypatc
     await wait_report(seed, lambda report: report["waiting"] == 1)
     monkeypatch.setattr(ann.node.mesh.sender, "policy", ann.node.mesh.policy)
     await wait_copied(seed, WIDGET)
-    assert world.asked(".zip") == 1
+    assert world.request_count(".zip") == 1
 
 
 @pytest.mark.parametrize("reason", ["store", "in use", "disk", "paused"])
@@ -277,7 +277,7 @@ async def test_full_or_paused_seed_postpones_copies(
     else:
         await seed.control("POST", "pause", {"paused": True})
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["problem"] is not None)
     report = await seed_report(seed)
@@ -304,7 +304,7 @@ async def test_copy_waits_for_disk_space(world: World, cluster: Cluster, monkeyp
     assert queue is not None
     monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 100_000)
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     await fetch(ann, WIDGET)
     await fetch(ann, SMALL)
     await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (1, 1))
@@ -369,14 +369,14 @@ async def test_public_seed_looks_up_without_credentials(world: World, cluster: C
     seed.node.mesh.policy.is_public = True
     queue._copier._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
     ann = await cluster.start("ann", seed)
-    await wait_met(seed, ann)
+    await wait_until_connected(seed, ann)
     await fetch(ann, WIDGET, "zip")
     await ann.wait_proven()
-    looked_up = world.asked("/lookup/")
+    looked_up = world.request_count("/lookup/")
     with trio.fail_after(20):
         await started.wait()
     await trio.testing.wait_all_tasks_blocked(0.05)
-    assert world.asked("/lookup/") == looked_up
+    assert world.request_count("/lookup/") == looked_up
     assert not has_zip(seed, WIDGET)
 
 

@@ -85,10 +85,10 @@ async def test_teammate_connected_only_by_invite_supplies_public_modules(world: 
     world.publish()
     ann, bob, _eve = await start_all(cluster, "office", "office public", "public")
     await fill(ann, mesh_of(bob, "office"))
-    before = world.asked("widget")
+    before = world.request_count("widget")
     assert await download(bob) == FROM_PEERS
     await bob.wait_proven()
-    assert world.asked("widget") == before, "the checksum record comes from the teammate too"
+    assert world.request_count("widget") == before, "the checksum record comes from the teammate too"
 
 
 async def test_team_is_tried_before_the_public_swarm(world: World, cluster: Cluster) -> None:
@@ -116,7 +116,7 @@ async def test_nodes_in_several_swarms_share_one_upstream_download(
     nodes = await start_all(cluster, *memberships)
     world.upstream.fault("v1.0.0.zip", faults.late(0.3))  # Make all nodes claim it during the download.
     assert sorted(await fetch_all(nodes)) == ["peer"] * (len(nodes) - 1) + ["upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 class HeldDownload:
@@ -125,7 +125,7 @@ class HeldDownload:
     def __init__(self) -> None:
         self.begun, self.release = trio.Event(), trio.Event()
 
-    async def __call__(self, exchange: faults.Exchange) -> None:
+    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         self.begun.set()
         await self.release.wait()
         await faults.send(exchange)
@@ -156,7 +156,7 @@ async def test_zip_from_a_public_peer_reaches_the_teammates_that_wait(
         await start_waiting(nursery, bob, "public", sources)
         await start_waiting(nursery, ann, "office", sources)
         download.release.set()
-    assert (sources, world.asked("v1.0.0.zip")) == (["peer", "peer"], 1)
+    assert (sources, world.request_count("v1.0.0.zip")) == (["peer", "peer"], 1)
 
 
 async def test_downloads_survive_leaving_the_swarm_that_they_wait_in(world: World, cluster: Cluster) -> None:

@@ -314,7 +314,7 @@ async def test_home_fetches_metadata_once_for_all_peers(scene: Scene) -> None:
             nursery.start_soon(ask)
     mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     assert {files.mod for files in metadata} == {mod}
-    assert scene.world.asked(f"{module.version}.mod") == 1
+    assert scene.world.request_count(f"{module.version}.mod") == 1
 
 
 async def test_home_reports_missing_files(scene: Scene) -> None:
@@ -346,7 +346,7 @@ async def test_home_sends_nothing_unverified(scene: Scene) -> None:
 async def test_cached_only_request_fetches_nothing(scene: Scene) -> None:
     module = scene.next_version()
     assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
-    assert scene.world.asked(module.version) == 0
+    assert scene.world.request_count(module.version) == 0
 
 
 def replace_files(scene: Scene, kind: str, data: bytes | None = None) -> None:

@@ -45,7 +45,7 @@ async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, clus
     world.upstream.fault("v1.0.0.zip", slowly(size, 1.5))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(request_until_stopped, ann)
-        await wait_until(lambda: world.asked("v1.0.0.zip"))
+        await wait_until(lambda: world.request_count("v1.0.0.zip"))
         responses: list[Any] = []
 
         async def ask() -> None:
@@ -57,7 +57,7 @@ async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, clus
     [response] = responses
     assert response.headers["P2pmods-Source"] == "peer"
     assert response.content == world.zips[WIDGET]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 async def test_leaving_fetcher_releases_its_lease(scene: Scene, cluster: Cluster, world: World) -> None:
@@ -71,7 +71,7 @@ async def test_leaving_fetcher_releases_its_lease(scene: Scene, cluster: Cluster
     scene.eve.handlers[Claim] = grant
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ann.file, module, "zip")
-        await wait_until(lambda: world.asked(f"{module.version}.zip"))
+        await wait_until(lambda: world.request_count(f"{module.version}.zip"))
         await scene.ann.node.swarms.graceful_leave()
         releases = await wait_until(lambda: [m for m in scene.eve.received if isinstance(m, Release)], timeout=5)
         nursery.cancel_scope.cancel()

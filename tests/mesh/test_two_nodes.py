@@ -29,7 +29,7 @@ from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.polling import wait_until
-from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_met, wait_offered
+from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from p2pmods.config.values import Address
@@ -46,7 +46,7 @@ async def start_pair(room: Cluster, *, proven: bool = True) -> tuple[Client, Cli
     if proven:
         await ann.wait_proven()
     bob = await room.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     if proven:
         await wait_offered(bob)
     return ann, bob
@@ -161,7 +161,7 @@ async def test_files_travel_from_node_to_node(world: World, cluster: Cluster) ->
     ann, bob = await start_pair(cluster)
     await download(bob)
     cat = await cluster.start("cat", bob)
-    await wait_met(bob, cat)
+    await wait_until_connected(bob, cat)
     await cluster.stop(ann)
     await wait_offered(cat)
     world.upstream.fault("", faults.status(503))
@@ -221,7 +221,7 @@ async def start_nodes(room: Cluster, count: int) -> list[Client]:
     nodes = [await room.start("n0")]
     for number in range(1, count):
         nodes.append(await room.start(f"n{number}", nodes[0]))
-    await wait_met(*nodes)
+    await wait_until_connected(*nodes)
     return nodes
 
 
@@ -246,7 +246,7 @@ async def test_five_nodes_share_one_upstream_request(world: World, cluster: Clus
     world.upstream.fault("v1.0.0.zip", faults.late(0.5))  # Make all nodes claim it during the download.
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 4 + ["upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
@@ -297,7 +297,7 @@ async def test_waiting_node_receives_while_bytes_arrive(world: World, cluster: C
     start = trio.current_time()
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 3 + ["upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
     assert trio.current_time() - start < 10  # Waiting for the timeouts would have taken longer.
 
 
@@ -309,7 +309,7 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, cluster: Clu
     nodes = sorted(nodes, key=lambda node: (node is home) is not is_home)
     begun = trio.Event()
 
-    async def stall(exchange: faults.Exchange) -> None:
+    async def stall(exchange: faults.UpstreamExchange) -> None:
         begun.set()
         await faults.stall(100_000)(exchange)
 
@@ -343,13 +343,13 @@ async def test_peers_respect_the_retry_after_of_the_upstream(world: World, clust
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
     nodes = await start_nodes(cluster, 3)
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
-    assert world.asked("v1.0.0.zip") == 2  # The refused request and its retry.
+    assert world.request_count("v1.0.0.zip") == 2  # The refused request and its retry.
 
 
 def check_taken_over(world: World, sources: list[str]) -> None:
     """Assert that all nodes have the zip, and that the upstream got exactly one more request."""
     assert sorted(sources) == ["peer"] * (len(sources) - 1) + ["upstream"]
-    assert world.asked("v1.0.0.zip") == 2
+    assert world.request_count("v1.0.0.zip") == 2
 
 
 def first_home(module: ModuleVersion, nodes: list[Client]) -> Client:
@@ -372,7 +372,7 @@ async def test_stopped_home_does_not_block_a_zip(world: World, cluster: Cluster)
     await cluster.stop(home)
     sources = await fetch_all(rest)
     assert sorted(sources) == ["peer", "upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 async def test_upstream_failure_is_reported_by_every_node(world: World, cluster: Cluster) -> None:
@@ -395,7 +395,7 @@ async def test_session_report_counts_providers_by_kind(
     ann = await cluster.start("ann")
     await ann.file(WIDGET, "zip")
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     await wait_offered(ann)
     session = await bob.control("POST", "sessions", {})
     found = await bob.get(f"/{session['token']}/{FileKey(WIDGET, FileKind.ZIP).url_path}")
@@ -416,7 +416,7 @@ async def test_session_report_counts_providers_by_kind(
 async def test_node_without_an_upstream_waits_for_a_slow_home(world: World, cluster: Cluster) -> None:
     ann = await cluster.start("ann")
     bob = await cluster.start("bob", ann, upstream="off")
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     for number in range(6):  # Cover both nodes as the home.
         module = world.publish(ModuleVersion(WIDGET.path, f"v1.0.{number}"))
         assert (await bob.file(module, "mod")).status_code == 200

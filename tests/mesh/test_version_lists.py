@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.transfer.messages import Versions
 from p2pmods.testing import upstream_faults as faults
-from tests.world import WIDGET, Client, Cluster, World, wait_met, wait_offered
+from tests.world import WIDGET, Client, Cluster, World, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     import pytest
@@ -27,7 +27,7 @@ async def start_pair(world: World, room: Cluster) -> tuple[Client, Client]:
         assert (await ann.file(WIDGET, kind)).status_code == 200
     await ann.wait_proven()
     bob = await room.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     await wait_offered(bob)
     world.upstream.fault("/@v/list", faults.status(500))
     world.upstream.fault("/@latest", faults.status(500))
@@ -49,7 +49,7 @@ async def test_cooldown_applies_to_versions_from_neighbors(world: World, cluster
     growth.parent.mkdir(parents=True)
     growth.write_text('{"sizes": {"2026-01-01": 1}}')  # WIDGET's record was added later.
     eve = await cluster.start("eve", ann, cooldown="7d")
-    await wait_met(ann, eve)
+    await wait_until_connected(ann, eve)
     await wait_offered(eve)
     assert "hides all versions" in (await eve.get(LIST)).text
 
@@ -93,7 +93,7 @@ async def test_private_paths_are_not_sent_to_neighbors(
     world.publish()
     ann = await cluster.start("ann")
     bob = await cluster.start("bob", ann, private="example.org/acme/*")
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     world.upstream.fault("/@v/list", faults.status(500))
     monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", record)
     assert (await bob.get(LIST)).status_code == 404

@@ -254,7 +254,7 @@ async def test_a_running_node_follows_goproxy_for_files_and_records(world, machi
         machine.write(GOPROXY=f"{node.node.url}|{world.upstream.url}")
         assert (await node.file(WIDGET, "zip")).status_code == 200
         await node.wait_proven()
-        assert world.asked(f"lookup/{WIDGET}")
+        assert world.request_count(f"lookup/{WIDGET}")
         assert (await node.status())["upstream"]["steps"] == [world.upstream.url]
         assert not any("widget" in path for path in corp.requests)
 

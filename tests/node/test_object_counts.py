@@ -32,7 +32,7 @@ from tests.mesh.team.test_document_sync import (  # noqa: F401
 from tests.mesh.team.test_secret_rotation import team_mesh
 from tests.mesh.transfer.test_by_hash import command, go_sum
 from tests.polling import wait_until
-from tests.world import WIDGET, open_cluster, quick_zip, wait_met
+from tests.world import WIDGET, open_cluster, quick_zip, wait_until_connected
 
 ROUNDS = 4
 MISSING = ModuleVersion("example.com/missing", "v1.0.0")
@@ -94,7 +94,7 @@ async def test_missing_files_that_peers_request_leave_no_traceback(world):
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         bob = await cluster.start("bob", ann)
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         before = count_objects()
         for number in range(20):  # The node that is a module's home requests it for the other one.
             for node in (ann, bob):

@@ -39,8 +39,8 @@ async def test_path_made_private_by_go_env_w_at_runtime_is_not_leaked(tmp_path, 
         (tmp_path / "env").write_text("GOPRIVATE=git.corp.example\n")
         await request_secret(node)
         assert (await node.status())["private"]["patterns"] == "git.corp.example"
-        assert world.asked("widget") > 0
-        assert world.asked("secret") == 0
+        assert world.request_count("widget") > 0
+        assert world.request_count("secret") == 0
 
 
 async def test_path_that_is_private_for_one_command_is_not_leaked(tmp_path, environ):
@@ -49,7 +49,7 @@ async def test_path_that_is_private_for_one_command_is_not_leaked(tmp_path, envi
         session = await node.control("POST", "sessions", {"private": [LISTS]})
         await request_secret(node, f"/{session['token']}")
         await request_secret(node)
-        assert world.asked("secret") == 0
+        assert world.request_count("secret") == 0
 
 
 async def cache_unverified(node):
@@ -71,8 +71,8 @@ async def test_module_cached_while_private_is_not_looked_up_later(tmp_path, envi
                 other = world.publish(ModuleVersion(WIDGET.path, f"v1.{i}.0"))
                 await node.file(other, "zip")
                 await node.wait_proven()
-        assert world.asked("lookup/example.org") == 2
-        assert world.asked("lookup/git.corp") == 0
+        assert world.request_count("lookup/example.org") == 2
+        assert world.request_count("lookup/git.corp") == 0
 
 
 async def test_formerly_private_module_is_verified_once_it_is_requested_as_public(tmp_path, environ):
@@ -81,11 +81,11 @@ async def test_formerly_private_module_is_verified_once_it_is_requested_as_publi
         await cache_unverified(node)
         await node.get(f"/{SECRET.path}/@v/list")  # The patterns of this client are unknown.
         await node.control("POST", "prove", {"modules": [str(SECRET)]})
-        assert world.asked("lookup/git.corp") == 0
+        assert world.request_count("lookup/git.corp") == 0
         session = await node.control("POST", "sessions", {})
         await node.get(f"/{session['token']}/{SECRET.path}/@v/list")
         assert (await node.control("POST", "prove", {"modules": [str(SECRET)]}))["unproven"] == 0
-        assert world.asked("lookup/git.corp") == 1
+        assert world.request_count("lookup/git.corp") == 1
 
 
 async def test_newly_private_path_is_hidden_from_peers_and_the_checksum_database(tmp_path, environ):
@@ -98,7 +98,7 @@ async def test_newly_private_path_is_hidden_from_peers_and_the_checksum_database
             assert not node.node.mesh.policy.may_ask(SECRET.path)
             with pytest.raises(Refused, match="is private"):
                 await node.node.prover.start(SECRET).wait()
-        assert world.asked("secret") == 0
+        assert world.request_count("secret") == 0
 
 
 async def has_offers(node, count):

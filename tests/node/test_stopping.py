@@ -14,7 +14,7 @@ from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_pieces import received
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, noise, open_cluster, wait_met, wait_offered
+from tests.world import WIDGET, Client, Cluster, World, noise, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -49,14 +49,14 @@ async def test_stopping_node_abandons_its_download_and_releases_the_lease(
     world.publish(text=noise(400_000))
     download_started = trio.Event()
 
-    async def stall(exchange: faults.Exchange) -> None:
+    async def stall(exchange: faults.UpstreamExchange) -> None:
         download_started.set()
         await faults.stall(100_000)(exchange)
 
     world.upstream.fault("v1.0.0.zip", stall)
     ann = await cluster.start("ann")
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(request_zip_and_fail, ann)
         await download_started.wait()
@@ -104,7 +104,7 @@ async def test_upload_in_flight_is_finished_before_shutdown(
     await download(ann)
     await ann.wait_proven()
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     await wait_offered(bob)
     assert ann.node.mesh is not None
     ann.node.mesh.sender.rate_limiter.rate = rate
@@ -119,4 +119,4 @@ async def test_upload_in_flight_is_finished_before_shutdown(
         mock_clock.autojump_threshold = float("inf")
         mock_clock.rate = 1.0
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1

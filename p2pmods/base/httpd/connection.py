@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.base.httpd.fast_path import FastPath, is_plain
-from p2pmods.base.httpd.message import CONTINUE, Exchange, FileBody, Request, closing_response
+from p2pmods.base.httpd.message import CONTINUE, FileBody, HttpExchange, Request, closing_response
 from p2pmods.base.httpd.parser import RECEIVE_SIZE, Refusal, RequestParser
 from p2pmods.base.httpd.response_writer import send_all, send_response
 from p2pmods.base.httpd.socket_table import SocketAddress, SocketEndpoints
@@ -40,7 +40,7 @@ class Connection:
         self.is_fresh = True  # nothing has been received yet
         # When a full HTTPS server may close the connection to admit another one, unless a handler is running.
         self.evictable_at = context.clock + context.limits.eviction_delay
-        self.exchange: Exchange | None = None  # of the request that is being handled or responded to
+        self.exchange: HttpExchange | None = None  # of the request that is being handled or responded to
         self._client = client
         self._is_receiving = False
         self._is_sending = False
@@ -153,7 +153,7 @@ class Connection:
     def _refusal_response(self, refusal: Refusal) -> bytes:
         """Report the refusal of the request that is being read, and return the response."""
         size = len(refusal.reason.encode()) + 1
-        self._context.on_exchange(Exchange(self._parser.partial_request(), refusal.status, size))
+        self._context.on_exchange(HttpExchange(self._parser.partial_request(), refusal.status, size))
         return closing_response(refusal.status, refusal.reason)
 
     async def _serve(self) -> None:
@@ -250,7 +250,7 @@ class Connection:
             await self._send(CONTINUE)
 
     async def _handle(self, request: Request) -> None:
-        exchange = self.exchange = Exchange(request)
+        exchange = self.exchange = HttpExchange(request)
         started_at = time.monotonic()
         try:
             await self._respond(exchange)
@@ -258,7 +258,7 @@ class Connection:
             self.exchange, exchange.duration = None, time.monotonic() - started_at
             self._context.on_exchange(exchange)
 
-    async def _respond(self, exchange: Exchange) -> None:
+    async def _respond(self, exchange: HttpExchange) -> None:
         self._stage = None
         request, response = exchange.request, None
         with trio.CancelScope() as scope:

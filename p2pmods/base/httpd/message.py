@@ -152,7 +152,7 @@ CLIENT_CLOSED = 499  # nginx's status for a request whose client disconnected be
 
 
 @dataclass(slots=True)
-class Exchange:
+class HttpExchange:
     """A request and what was sent in response. The connection fills it in, and reports it when the response ends."""
 
     request: Request  # if it was malformed, the part that could be parsed

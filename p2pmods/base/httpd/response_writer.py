@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.base.httpd.message import NO_BODY, Exchange, FileBody, Headers, Request, Response, encode_head
+from p2pmods.base.httpd.message import NO_BODY, FileBody, Headers, HttpExchange, Request, Response, encode_head
 from p2pmods.base.httpd.tls import TlsSocket
 from p2pmods.base.system.files import pread
 
@@ -132,7 +132,7 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
 
 
 async def send_file(
-    sock: socket.socket, head: bytes, fd: int, part: Part, exchange: Exchange, progress: Progress
+    sock: socket.socket, head: bytes, fd: int, part: Part, exchange: HttpExchange, progress: Progress
 ) -> None:
     """Send `head`, followed by `part` of `fd`, and count the bytes of the file in `exchange.size`.
 
@@ -148,7 +148,7 @@ async def send_file(
         await _send_part(sock, fd, part, exchange, progress)
 
 
-async def _send_part(sock: socket.socket, fd: int, part: Part, exchange: Exchange, progress: Progress) -> None:
+async def _send_part(sock: socket.socket, fd: int, part: Part, exchange: HttpExchange, progress: Progress) -> None:
     uses_sendfile = CAN_SENDFILE and not isinstance(sock, TlsSocket)
     while remaining := part.length - exchange.size:
         offset = part.offset + exchange.size
@@ -183,7 +183,7 @@ def _read(fd: int, offset: int, length: int) -> bytes:
 
 
 async def send_response(
-    sock: socket.socket, exchange: Exchange, response: Response, *, keep_alive: bool, progress: Progress
+    sock: socket.socket, exchange: HttpExchange, response: Response, *, keep_alive: bool, progress: Progress
 ) -> None:
     """Send the response, and close its file in any case. With `keep_alive`, the connection stays open afterward.
 
@@ -235,7 +235,7 @@ def _connection_header(request: Request, *, keep_alive: bool) -> list[tuple[str,
 
 async def _send_stream(
     sock: socket.socket,
-    exchange: Exchange,
+    exchange: HttpExchange,
     response: Response,
     body: AsyncIterator[bytes],
     keep_alive: bool,

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.httpd.fast_path import FastHandler
-    from p2pmods.base.httpd.message import Exchange, Request
+    from p2pmods.base.httpd.message import HttpExchange, Request
     from p2pmods.base.httpd.parser import BodyLimit, ServerLimits
 
 log = structlog.get_logger()
@@ -92,7 +92,7 @@ class Server:
         on_error: OnError = lambda _request, _error: None,
         is_urgent: Callable[[bytes], bool] | None = None,
         is_exempt: Callable[[Request], bool] = lambda _request: False,
-        on_exchange: Callable[[Exchange], None] = lambda _exchange: None,
+        on_exchange: Callable[[HttpExchange], None] = lambda _exchange: None,
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         self._is_urgent = is_urgent

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
-from p2pmods.base.httpd.message import Exchange, Headers, Request, Response, text
+from p2pmods.base.httpd.message import Headers, HttpExchange, Request, Response, text
 
 if TYPE_CHECKING:
     from p2pmods.base.httpd.fast_path import FastHandler
@@ -33,7 +33,7 @@ class ServerContext:
         on_error: OnError,
         *,
         is_exempt: Callable[[Request], bool],
-        on_exchange: Callable[[Exchange], None],
+        on_exchange: Callable[[HttpExchange], None],
         tls: TlsAcceptor | None,
     ) -> None:
         self.on_exchange = on_exchange

@@ -22,7 +22,7 @@ from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.all_meshes import directories
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
-from p2pmods.protocol.directory.replication_queue import Copy
+from p2pmods.protocol.directory.replication_queue import QueuedVersion
 from p2pmods.protocol.transfer.messages import KINDS, GetByHash
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.limits import SeedLimits
-    from p2pmods.protocol.directory.messages import Holder
+    from p2pmods.protocol.directory.messages import Provider
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
@@ -82,7 +82,7 @@ class Copier:
         self._limits = limits
         self._copy_log = FailureLog("failed to copy a module for peers; will retry")
 
-    async def copy_requested(self, copy: Copy) -> bool:
+    async def copy_requested(self, copy: QueuedVersion) -> bool:
         """Copy a version from the first swarm that delivers it. Return True if it succeeded or is not wanted."""
         return await self._attempt(copy.module, partial(self._copy_from_any_swarm, copy))
 
@@ -135,7 +135,7 @@ class Copier:
                 public.append(need)
         if public:
             zip_sizes = [need.size for need in public if need.key.kind is FileKind.ZIP]
-            copy = Copy(public[0].key.module, with_zip=bool(zip_sizes))
+            copy = QueuedVersion(public[0].key.module, with_zip=bool(zip_sizes))
             await self._copy_from(mesh, copy, max(zip_sizes, default=0) * SIZE_TOLERANCE)
 
     async def _copy_private(self, mesh: Mesh, need: Need) -> None:
@@ -148,7 +148,7 @@ class Copier:
         if await self._private_modules.copy(mesh, key, need.h1, max_size):
             pinned.mark_expendable(key, need.h1)
 
-    async def _copy_from_any_swarm(self, copy: Copy) -> None:
+    async def _copy_from_any_swarm(self, copy: QueuedVersion) -> None:
         failure = PeerError("", "no peer is online")
         for mesh in directories(self._meshes()):
             try:
@@ -157,7 +157,7 @@ class Copier:
                 failure = error
         raise failure
 
-    async def _copy_from(self, mesh: Mesh, copy: Copy, max_size: float = math.inf) -> None:
+    async def _copy_from(self, mesh: Mesh, copy: QueuedVersion, max_size: float = math.inf) -> None:
         """Copy the files of one version that are still missing, but no zip of more than `max_size` bytes."""
         if not mesh.policy.may_look_up(copy.module.path):
             return
@@ -183,11 +183,11 @@ class Copier:
             map(mesh.policy.may_upload, self._store.indexed_copies(key))
         )
 
-    def _is_usable_provider(self, mesh: Mesh, holder: Holder) -> bool:
+    def _is_usable_provider(self, mesh: Mesh, holder: Provider) -> bool:
         is_over_vpn = mesh.links.local_host(holder.node) in mesh.policy.vpn_addresses
         return holder.node != mesh.node_id and not mesh.bans.is_banned(holder.node) and not is_over_vpn
 
-    async def _copy_metadata(self, mesh: Mesh, copy: Copy, nodes: Sequence[str]) -> None:
+    async def _copy_metadata(self, mesh: Mesh, copy: QueuedVersion, nodes: Sequence[str]) -> None:
         """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""
         mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
         if self._is_cached(mesh, mod) and self._sumdb.cached_proof(copy.module) is not None:
@@ -213,7 +213,7 @@ class Copier:
         if is_public and self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
             await self._peer_sumdb.start(module).wait()
 
-    async def _copy_nearest_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder], max_size: float) -> None:
+    async def _copy_nearest_zip(self, mesh: Mesh, key: FileKey, holders: list[Provider], max_size: float) -> None:
         """Copy a zip, over a VPN only if no other provider delivers it."""
         nearby = [holder for holder in holders if not mesh.policy.is_over_vpn(holder.node)]
         if nearby and nearby != holders:
@@ -221,7 +221,7 @@ class Copier:
                 return await self._copy_zip(mesh, key, nearby, max_size)
         return await self._copy_zip(mesh, key, holders, max_size)
 
-    async def _copy_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder], max_size: float) -> None:
+    async def _copy_zip(self, mesh: Mesh, key: FileKey, holders: list[Provider], max_size: float) -> None:
         holders = [holder for holder in holders if holder.size <= max_size]
         if (
             problem := self._disk_limiter.full_reason(max((holder.size for holder in holders), default=0))

@@ -55,7 +55,7 @@ MAX_ATTEMPTS: Final = 3  # to read a teammate's log after one notice
 log = structlog.get_logger()
 
 
-class Exchange:
+class CatalogExchange:
     """Keeps the catalogs of the node's teams up to date. `teams` has them by name."""
 
     def __init__(self, data: Path, meshes: Callable[[], Sequence[Mesh]], limits: ProjectLimits) -> None:

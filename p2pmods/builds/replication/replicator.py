@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.projects import TeamUseReport
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.replication.copier import Copier
-    from p2pmods.builds.replication.exchange import Exchange
+    from p2pmods.builds.replication.exchange import CatalogExchange
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.builds.replication.plan import Job, Planner, Role
     from p2pmods.builds.replication.team import Team
@@ -63,7 +63,7 @@ class Replicator:
 
     def __init__(
         self,
-        exchange: Exchange,
+        exchange: CatalogExchange,
         planner: Planner,
         copier: Copier,
         gate: CopyGate,

@@ -37,7 +37,7 @@ _DESCRIPTOR_SIZE: Final = 16
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 
 
-class Copy(NamedTuple):
+class ReusedEntry(NamedTuple):
     """An entry of the new zip whose `packed` bytes of data are in the base."""
 
     start: int  # The entry's extent in the new zip.
@@ -55,7 +55,7 @@ class DeltaPlan(NamedTuple):
     """
 
     ranges: list[range]
-    copies: list[Copy]
+    copies: list[ReusedEntry]
     directory: bytes
     unpacked: int
 
@@ -101,7 +101,7 @@ def plan_delta(new: Directory, base: Directory, missing: int, *, min_gap: float,
     return DeltaPlan(ranges, copies, new.data, sum(sizes))
 
 
-def _find_copies(headers: list[bytes], end: int, offsets: dict[bytes, int]) -> Iterator[Copy]:
+def _find_copies(headers: list[bytes], end: int, offsets: dict[bytes, int]) -> Iterator[ReusedEntry]:
     """Yield the entries that are in the base, and whose extent is exactly filled by the headers of `_rebuild`.
 
     `end` is where the last entry ends, and `offsets` locates the entries of the base by their `_identity`.
@@ -114,7 +114,7 @@ def _find_copies(headers: list[bytes], end: int, offsets: dict[bytes, int]) -> I
         flags, packed, name_length, extra_length, comment_length, _ = _HEADER.unpack(header)
         rest = stop - start - _LOCAL.size - name_length - packed - _DESCRIPTOR_SIZE * bool(flags & FLAG_DESCRIPTOR)
         if rest in (0, extra_length) and (base_at := offsets.get(_identity(header))) is not None:
-            yield Copy(start, stop, at, base_at, packed, rest)
+            yield ReusedEntry(start, stop, at, base_at, packed, rest)
         at += len(header) + name_length + extra_length + comment_length
 
 
@@ -137,7 +137,7 @@ def splice(plan: DeltaPlan, read_base: PRead) -> Iterator[tuple[int, bytes]]:
     yield start, bytes(piece)
 
 
-def _rebuild(copy: Copy, directory: bytes, read_base: PRead) -> Iterator[bytes]:
+def _rebuild(copy: ReusedEntry, directory: bytes, read_base: PRead) -> Iterator[bytes]:
     """Yield an entry's local header, its data in parts, and its data descriptor if it has one."""
     name_at = copy.header_at + _HEADER.size
     header = directory[copy.header_at : name_at]

@@ -1,7 +1,7 @@
 """Downloads metadata (`.info` and `.mod` files) from peers, and looks up the providers of files in the directory.
 
 Both go to a file's homes, the three directors that index it. A provider is a node that has the file; messages call it
-a `Holder`.
+a `Provider`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.receiver import read_metadata
 from p2pmods.protocol.directory.lookup import LookupRound
-from p2pmods.protocol.directory.messages import Holder, Location, LookupReply
+from p2pmods.protocol.directory.messages import Location, LookupReply, Provider
 from p2pmods.protocol.transfer.messages import (
     FETCH_YOURSELF,
     FETCHING,
@@ -65,7 +65,7 @@ class LastSeen:
         self._clock = clock
         self._last: BoundedDict[FileKey, Sighting] = BoundedDict(MAX_SIGHTINGS)
 
-    def record(self, file: FileKey, holders: Iterable[Holder]) -> None:
+    def record(self, file: FileKey, holders: Iterable[Provider]) -> None:
         """Record the first of these providers of `file`, if there are any."""
         for holder in holders:
             self._last[file] = Sighting(holder.node, self._clock())
@@ -313,13 +313,13 @@ class LookupClient:
 
     # Providers
 
-    async def locate(self, file: FileKey) -> tuple[Holder, ...]:
+    async def locate(self, file: FileKey) -> tuple[Provider, ...]:
         """Return the providers of a zip or `.mod` file, according to the first of its homes that responds."""
         return (await self.locate_all([file])).get(file, ())
 
-    async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Holder, ...]]:
+    async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Provider, ...]]:
         """Look up the providers of many files at once. Omit files that have no known provider."""
-        found: dict[FileKey, tuple[Holder, ...]] = {}
+        found: dict[FileKey, tuple[Provider, ...]] = {}
         for start in range(0, len(files), FILES_PER_ROUND):
             keys = {key_of_file(self._swarm, file): file for file in files[start : start + FILES_PER_ROUND]}
             locations = await self._look_up({key: directory_name(file) for key, file in keys.items()})

@@ -38,7 +38,7 @@ RETRY_DELAY: Final = 30.0  # seconds until the first retry of a seed that did no
 REQUEST_TIMEOUT: Final = 5.0  # seconds
 
 
-class Replication:
+class SeedRequests:
     """A background task that offers newly downloaded files to seeds.
 
     `rendezvous` has the known directors. `is_local_or_internal(host)` says whether an address is on a private

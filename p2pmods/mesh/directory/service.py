@@ -30,11 +30,11 @@ from p2pmods.protocol.directory.messages import (
     FetchYourself,
     GrantIntent,
     GrantIntentReply,
-    Holder,
     LeafAdvert,
     Location,
     Lookup,
     LookupReply,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -139,7 +139,7 @@ class DirectoryServer:
         self._is_leaving = True
         self._carry_out(self._home.wake())
 
-    def holders(self, key: bytes) -> tuple[Holder, ...]:
+    def holders(self, key: bytes) -> tuple[Provider, ...]:
         """Return at most MAX_LOOKUP_HOLDERS providers of this key, in random order."""
         return self._provider_records.table.holders(key, MAX_LOOKUP_HOLDERS, now=trio.current_time())
 
@@ -204,13 +204,13 @@ class DirectoryServer:
             return LookupReply(tuple(locations), response.records)
         return response
 
-    def _without_self(self, holders: tuple[Holder, ...]) -> tuple[Holder, ...]:
+    def _without_self(self, holders: tuple[Provider, ...]) -> tuple[Provider, ...]:
         return tuple([holder for holder in holders if holder.node != self._node])
 
     def _find(self, lookup: Lookup) -> LookupReply:
         now = trio.current_time()
         locations: list[Location] = []
-        all_holders: list[Holder] = []
+        all_holders: list[Provider] = []
         for module in lookup.modules:
             try:
                 key = self._key_of(module)

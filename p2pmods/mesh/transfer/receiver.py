@@ -14,7 +14,7 @@ import trio
 from p2pmods.base.errors import PeerError, PeerNotReached, PeerRefused
 from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
 from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
-from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, ActiveDownload, Holder
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, ActiveDownload, Provider
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.transfer.messages import IN_PIECES, KINDS, MAX_METADATA_BODY, FileHead, GetFile, ZipName
 
@@ -56,7 +56,7 @@ class ZipReceiver:
         self.by_peer = piece_client.by_peer
 
     async def from_holders(
-        self, key: FileKey, holders: Iterable[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
+        self, key: FileKey, holders: Iterable[Provider], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
         """Download the zip from the largest group of providers that advertise identical bytes.
 
@@ -83,12 +83,12 @@ class ZipReceiver:
         """
         return abort_if_slow(self._rate, node, is_growing=is_growing) if received is None else nullcontext(received)
 
-    def _need_relay(self, holders: list[Holder]) -> bool:
+    def _need_relay(self, holders: list[Provider]) -> bool:
         """Return whether all of the providers are unreachable, so that a director must relay the whole file."""
         return all(self._relay.is_needed(holder.node) for holder in holders)
 
     async def _from_each_holder(
-        self, key: FileKey, holders: list[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
+        self, key: FileKey, holders: list[Provider], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
         """Download from each provider in turn, resuming where the previous one stopped."""
         failure = PeerError("", "no peer has it")
@@ -140,10 +140,10 @@ class ZipReceiver:
             buffer.split_into_pieces()
         return sender
 
-    async def download_whole(self, key: FileKey, source: Holder | ActiveDownload, sink: ByteSink) -> str:
+    async def download_whole(self, key: FileKey, source: Provider | ActiveDownload, sink: ByteSink) -> str:
         """Download a file in order from exactly this provider or fetcher, and return its ID. Raise PeerError."""
         path, version, kind = key.module.path, key.module.version, KINDS.index(key.kind)
-        if isinstance(source, Holder):
+        if isinstance(source, Provider):
             node, wanted = source.node, GetFile(path, version, kind, 0, source.sha256)
         else:
             node, wanted = source.fetcher, GetFile(path, version, kind, 0, token=source.token)
@@ -231,9 +231,9 @@ def _is_wanted(head: FileHead, wanted: GetFile, *, may_grow: bool) -> bool:
     return wanted.sha256 in (None, head.sha256) or (may_grow and head.sha256 is None)
 
 
-def holders_of_most_common(holders: Iterable[Holder]) -> list[Holder]:
+def holders_of_most_common(holders: Iterable[Provider]) -> list[Provider]:
     """Return the largest group of providers with the same SHA-256 and size. Different bytes must never be mixed."""
-    by_object: dict[tuple[bytes, int], list[Holder]] = {}
+    by_object: dict[tuple[bytes, int], list[Provider]] = {}
     for holder in holders:
         by_object.setdefault((holder.sha256, holder.size), []).append(holder)
     return max(by_object.values(), key=len, default=[])

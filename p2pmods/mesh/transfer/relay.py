@@ -20,7 +20,7 @@ from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.go.gomod.h1 import h1_text
 from p2pmods.mesh.messages import FetchFor, FindFor
-from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+from p2pmods.protocol.directory.messages import ActiveDownload, Provider
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class RelayDownload(Protocol):
     It raises P2pmodsError on failure.
     """
 
-    async def __call__(self, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None: ...
+    async def __call__(self, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None: ...
 
 
 class ZipRelay:
@@ -202,9 +202,9 @@ class ZipRelay:
 
     async def _fetch(self, key: FileKey, request: FetchFor, job: RelayJob) -> None:
         assert self.download is not None
-        source: Holder | ActiveDownload
+        source: Provider | ActiveDownload
         if request.sha256 is not None:
-            source = Holder(request.node, request.sha256, 0, 0)
+            source = Provider(request.node, request.sha256, 0, 0)
         else:
             assert request.token is not None
             source = ActiveDownload(request.node, request.token, 0)

@@ -17,7 +17,7 @@ import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.errors import describe_error, printable
-from p2pmods.base.httpd.message import Exchange, Request, Response
+from p2pmods.base.httpd.message import HttpExchange, Request, Response
 from p2pmods.base.system.files import open_file
 from p2pmods.node.api.control import API
 from p2pmods.node.api.module_proxy_responses import SOURCE_HEADER
@@ -68,7 +68,7 @@ class AccessLog:
         self._is_mid_line = False  # a write failed partway through a line
         self._failure_log = FailureLog("failed to write the access log; dropping lines")
 
-    def record(self, exchange: Exchange, describe: Describe) -> None:
+    def record(self, exchange: HttpExchange, describe: Describe) -> None:
         request, response = exchange.request, exchange.response
         path, token = describe(request.path, request.headers)
         entry: AccessLogEntry = {
@@ -103,7 +103,7 @@ class AccessLog:
                 path = target.decode("latin-1").partition("?")[0]
                 request = Request(method="GET", path=path, query="", headers=headers, client=client)
                 size = len(data) - data.index(b"\r\n\r\n") - 4
-                self.record(Exchange(request, 200, size, time.monotonic() - started_at, _FROM_CACHE), describe)
+                self.record(HttpExchange(request, 200, size, time.monotonic() - started_at, _FROM_CACHE), describe)
             return data
 
         return respond

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import GuestReport, ShareReport
     from p2pmods.node.api.limits import ApiLimits
     from p2pmods.node.api.routes import Route
-    from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.proxy.sharing.shared_files import SharedFiles
     from p2pmods.sources.sumdb_client.interface import SumdbClient
@@ -91,7 +91,7 @@ class Share:
     def __init__(
         self,
         files: SharedFiles,
-        policy_check: PolicyCheck,
+        block_check: UpstreamBlockCheck,
         sumdb: SumdbClient,
         peer_sumdb: PeerSumdbClient,
         nursery: Tasks,
@@ -100,7 +100,7 @@ class Share:
     ) -> None:
         """The word in the URL is derived from `node_id`, so that a URL that was passed around survives a restart."""
         self._files = files
-        self._policy_check = policy_check
+        self._block_check = block_check
         self._sumdb = sumdb
         self._peer_sumdb = peer_sumdb
         self._nursery = nursery
@@ -205,9 +205,9 @@ class Share:
         if found is None and await self._files.reverify(key.module):
             found = self._files.open_file(key, None)
         # A guest's `go` cannot check the upstream's policy itself.
-        if found is not None and self._policy_check.needs_probe(key):
+        if found is not None and self._block_check.needs_probe(key):
             with found:
-                await self._policy_check.refresh(key)
+                await self._block_check.refresh(key)
             found = self._files.open_file(key, None)
         if found is None:
             return None

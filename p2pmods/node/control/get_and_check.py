@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 class FileCommands:
     """The node's side of `p2pmods get` and `p2pmods check`.
 
-    `needs_policy_check` reports whether the upstream must be asked before a cached file may be served.
+    `needs_block_check` reports whether the upstream must be asked before a cached file may be served.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class FileCommands:
         failures: RecentFailures,
         mesh_commands: MeshCommands,
         *,
-        needs_policy_check: Callable[[FileKey], bool],
+        needs_block_check: Callable[[FileKey], bool],
     ) -> None:
         self._store = store
         self._local_files = local_files
@@ -53,7 +53,7 @@ class FileCommands:
         self._sumdb = sumdb
         self._failures = failures
         self._mesh_commands = mesh_commands
-        self._needs_policy_check = needs_policy_check
+        self._needs_block_check = needs_block_check
 
     async def prove(self, modules: Sequence[ModuleVersion], timeout: float) -> ProveReport:
         """Wait up to `timeout` seconds for the versions to be verified, and report how many files are not.
@@ -108,7 +108,7 @@ class FileCommands:
         for item in files:
             key = parse_file_key(item)
             stored = None if key is None else final_file_nowait(self._store, key)
-            if stored is not None and not self._needs_policy_check(stored.key) and accept(_fetch_result(stored)):
+            if stored is not None and not self._needs_block_check(stored.key) and accept(_fetch_result(stored)):
                 self._store.count_served(SourceKind.STORE, stored.size)
                 cached.append(stored)
             else:

@@ -37,8 +37,8 @@ from p2pmods.protocol.directory.messages import (
     ActiveDownload,
     FetchYourself,
     Grant,
-    Holder,
     Holding,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -106,7 +106,7 @@ class FetchFrom:
     that contain the providers' addresses.
     """
 
-    holders: tuple[Holder, ...]
+    holders: tuple[Provider, ...]
     records: tuple[bytes, ...]
 
 

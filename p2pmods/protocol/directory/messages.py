@@ -1,6 +1,6 @@
 """The directory's messages, which use the numbers 40 to 69. `docs/internals/protocol/directory.md` has examples.
 
-`home.py` explains homes, claims and leases. A `Holder` is one provider of a file, and a `Holding` is one file of a
+`home.py` explains homes, claims and leases. A `Provider` is one provider of a file, and a `Holding` is one file of a
 provider. Ages are in seconds, measured when the message is sent.
 """
 
@@ -105,7 +105,7 @@ class Holding:
 
 
 @part
-class Holder:
+class Provider:
     """A provider of a file: `node` advertised it `age` seconds ago."""
 
     node: str = attrs.field(validator=check_node)
@@ -162,7 +162,7 @@ class Claim:
 class Providers:
     """Response: these nodes have the zip. `records` has their signed records, if known, in any order."""
 
-    holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
+    holders: tuple[Provider, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
 
 
@@ -216,7 +216,7 @@ class GrantIntentReply:
     """
 
     terms: SignedLease | None
-    holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
+    holders: tuple[Provider, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
 
 
@@ -262,7 +262,7 @@ class Stop:
 class Location:
     """The result for one key of a Lookup: some of its providers, and any download in progress."""
 
-    holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_LOOKUP_HOLDERS))
+    holders: tuple[Provider, ...] = attrs.field(validator=at_most(MAX_LOOKUP_HOLDERS))
     download: ActiveDownload | None
 
 

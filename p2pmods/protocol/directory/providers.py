@@ -19,9 +19,9 @@ from p2pmods.protocol.directory.messages import (
     Advert,
     AdvertAck,
     DirectorAdvert,
-    Holder,
     Holding,
     LeafFiles,
+    Provider,
 )
 from p2pmods.protocol.identity.records import SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Died, Event, Joined, Left
@@ -150,7 +150,7 @@ class ProviderTable:
 
     def holders(
         self, key: bytes, limit: int | None, *, now: float, without: frozenset[str] = frozenset()
-    ) -> tuple[Holder, ...]:
+    ) -> tuple[Provider, ...]:
         """Return up to `limit` live providers of `key` (all if it is None) other than `without`, in random order."""
         entries = self._keys.get(key)
         if entries is None:
@@ -164,7 +164,7 @@ class ProviderTable:
         chosen = sorted(live.values(), key=lambda _: self._entropy.random())[:limit]
         return tuple(
             [
-                Holder(entry.node, entry.sha256, entry.size, min(max(int(now - entry.advertised_at), 0), MAX_AGE))
+                Provider(entry.node, entry.sha256, entry.size, min(max(int(now - entry.advertised_at), 0), MAX_AGE))
                 for entry in chosen
             ]
         )
@@ -268,7 +268,7 @@ class ProviderRecords:
             self.receiver.forget(node)
         self.table.add(node, holding, now=now)
 
-    def records(self, holders: Iterable[Holder], limit: int = MAX_HOLDERS) -> tuple[bytes, ...]:
+    def records(self, holders: Iterable[Provider], limit: int = MAX_HOLDERS) -> tuple[bytes, ...]:
         """Return the known signed records of these providers."""
         return self.book.get_many((holder.node for holder in holders), limit)
 

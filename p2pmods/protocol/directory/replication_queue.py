@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class QueuedVersion:
     """A module version to copy: always its metadata, and its zip if `with_zip` is set."""
 
     module: ModuleVersion
@@ -77,14 +77,14 @@ class CopyQueue:
         self._push(key.module, now + self._limits.first_try_delay)
         return True
 
-    def next(self, *, now: float) -> Copy | None:
+    def next(self, *, now: float) -> QueuedVersion | None:
         """Return a copy that is due, or None. It is not returned again before a call to `done` or `failed`."""
         if not self._due or self._due[0][0] > now:
             return None
         _, _, module = heapq.heappop(self._due)
-        return Copy(module, self._entries[module].with_zip)
+        return QueuedVersion(module, self._entries[module].with_zip)
 
-    def done(self, copy: Copy, *, now: float) -> None:
+    def done(self, copy: QueuedVersion, *, now: float) -> None:
         """Remove a copy that succeeded or is not wanted, unless its zip has been requested in the meantime."""
         entry = self._entries[copy.module]
         if entry.with_zip and not copy.with_zip:
@@ -94,11 +94,11 @@ class CopyQueue:
         self._count_by_peer[entry.peer] -= 1
         self._count_by_peer += Counter()  # drops the counts that are zero
 
-    def failed(self, copy: Copy, *, now: float, unix_time: float) -> None:
+    def failed(self, copy: QueuedVersion, *, now: float, unix_time: float) -> None:
         """Schedule a retry of a copy that no peer provided, or drop it if it has been queued for too long."""
         entry = self._entries[copy.module]
         if unix_time - entry.queued_at > self._limits.queue_ttl:
-            self.done(Copy(copy.module, with_zip=True), now=now)
+            self.done(QueuedVersion(copy.module, with_zip=True), now=now)
             return
         self._push(copy.module, now + entry.retry_delay)
         entry.retry_delay = min(entry.retry_delay * 2, self._limits.max_retry_delay)

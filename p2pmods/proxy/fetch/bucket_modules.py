@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.proxy.fetch.limits import SearchLimits
-    from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.ingest.deferred_proofs import DeferredProofs
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester
@@ -71,7 +71,7 @@ class BucketModules:
         ingester: Ingester,
         prover: Prover,
         deferred: DeferredProofs,
-        policy_check: PolicyCheck,
+        block_check: UpstreamBlockCheck,
         *,
         privacy: Privacy,
         limits: SearchLimits,
@@ -81,7 +81,7 @@ class BucketModules:
         self._ingester = ingester
         self._prover = prover
         self.deferred = deferred
-        self._policy_check = policy_check
+        self._block_check = block_check
         self._privacy = privacy
         self._limits = limits
         self._had_last_file = False
@@ -132,7 +132,7 @@ class BucketModules:
         def start_checks() -> None:
             if not may_defer:
                 self._prover.store_record(FileKey(key.module, FileKind.MOD))
-            self._policy_check.start(key)
+            self._block_check.start(key)
 
         # The checks run in parallel with the download, unless they would probably be wasted.
         listener: TransferListener = _OnResponse(start_checks)

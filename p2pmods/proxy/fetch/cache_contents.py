@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.store.types import CachedVersion
 
 
-class Copy(NamedTuple):
+class CachedCopy(NamedTuple):
     """A copy of a file. `h1` is its hash as recorded, if any, and `sender` is the peer that it came from, or ""."""
 
     h1: str | None
@@ -45,20 +45,20 @@ class LocalFiles:
         self,
         store: Store,
         module_cache: ModuleCache | None,
-        in_memory: Callable[[FileKey], Iterable[Copy]] = lambda _key: (),
+        in_memory: Callable[[FileKey], Iterable[CachedCopy]] = lambda _key: (),
     ) -> None:
         self._store = store
         self.module_cache = module_cache
         self._in_memory = in_memory
         self.refusal = store.refusal
 
-    def copies(self, key: FileKey) -> Iterator[Copy]:
+    def copies(self, key: FileKey) -> Iterator[CachedCopy]:
         """Yield the copies of a file in all places, even if it is refused. Blocks briefly. Raises StoreError."""
         yield from self._in_memory(key)
         cache = self.module_cache if self._is_in_module_cache(key) else None
         yield from (_copy(file) for file in self.recorded(key) if cache or not file.in_module_cache)
         if cache is not None:
-            yield Copy(cache.read_h1(key))
+            yield CachedCopy(cache.read_h1(key))
 
     def recorded(self, key: FileKey) -> list[StoredFile]:
         """Return those `copies` that the index lists, with their paths. Blocks briefly. Raises StoreError."""
@@ -159,8 +159,8 @@ class LocalFiles:
         return any(self.is_held(key, h1 or self._store.signed_h1(key)) for key in keys)
 
 
-def _copy(file: StoredFile) -> Copy:
-    return Copy(file.h1, file.source.id if file.source.kind is SourceKind.PEER else "")
+def _copy(file: StoredFile) -> CachedCopy:
+    return CachedCopy(file.h1, file.source.id if file.source.kind is SourceKind.PEER else "")
 
 
 def final_file_nowait(store: Store, key: FileKey) -> StoredFile | None:

@@ -151,7 +151,7 @@ class Fetcher:
         self._prover = sources.prover
         self._ingester = sources.ingester
         self._write_behind = sources.write_behind
-        self._policy_check = sources.policy_check
+        self._block_check = sources.block_check
         self.local_files = local_files
         self._failures = failures
         self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
@@ -178,7 +178,7 @@ class Fetcher:
                 return fresh
             result = await self._find(key, cached_only=cached_only, h1=h1)
             if not cached_only:
-                await self._policy_check.enforce(result)
+                await self._block_check.enforce(result)
         except VersionRefused as error:
             raise refused_failure(str(key), error.mark) from error
         return result
@@ -192,7 +192,7 @@ class Fetcher:
         if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not has_waiting_client():
             return None
         if key.kind is FileKind.ZIP:
-            await self._policy_check.retry_refused(key.module)
+            await self._block_check.retry_refused(key.module)
             return None
         with suppress(SourceError), fail_fast():
             if (result := await Search(self._sources, key, None).upstream()) is not None:
@@ -246,7 +246,9 @@ class Fetcher:
         flight_key = key, cached_only, h1
         result = await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
         if (mark := self._store.refusal(key)) is not None and mark.state not in UPSTREAM_STATES:
-            raise VersionRefused(mark)  # It was refused during the download. `PolicyCheck` handles the other marks.
+            raise VersionRefused(
+                mark
+            )  # It was refused during the download. `UpstreamBlockCheck` handles the other marks.
         return result
 
     async def _fetch_by_hash(self, local: FetchResult, h1: str, cached_only: bool) -> FetchResult:

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.fetcher import Fetcher
-    from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.ingest.burst_detector import BurstDetector
     from p2pmods.proxy.ingest.fetch_result import FetchResult
 
@@ -207,7 +207,7 @@ class Prefetcher:
         self,
         fetcher: Fetcher,
         local_files: LocalFiles,
-        policy_check: PolicyCheck,
+        block_check: UpstreamBlockCheck,
         burst: BurstDetector,
         nursery: Tasks,
         *,
@@ -217,7 +217,7 @@ class Prefetcher:
         self.requested_at = -math.inf  # when a client last requested a file, on trio's clock
         self._fetcher = fetcher
         self._local_files = local_files
-        self._policy_check = policy_check
+        self._block_check = block_check
         self._burst = burst
         self._nursery = nursery
         self._privacy = privacy
@@ -241,9 +241,7 @@ class Prefetcher:
         if not is_toolchain(key.module.path):
             plan.record_request(key)
             with suppress(StoreError):
-                if not plan.has_missed and (
-                    not self._local_files.is_held(key) or self._policy_check.needs_probe(key)
-                ):
+                if not plan.has_missed and (not self._local_files.is_held(key) or self._block_check.needs_probe(key)):
                     plan.has_missed = True
                     self._nursery.start_soon(self._activate, plan)
         h1 = plan.request_h1(key)
@@ -330,8 +328,8 @@ class Prefetcher:
             plan.refund(key)
             return
         if self._local_files.is_held(key):
-            if self._policy_check.needs_probe(key):
-                await self._policy_check.refresh(key)
+            if self._block_check.needs_probe(key):
+                await self._block_check.refresh(key)
             else:
                 plan.refund(key)
             return

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
     from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
     from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
-    from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.prover import Prover
     from p2pmods.proxy.ingest.write_behind import WriteBehind
@@ -85,7 +85,7 @@ class Sources:
     prover: Prover
     ingester: Ingester
     write_behind: WriteBehind
-    policy_check: PolicyCheck
+    block_check: UpstreamBlockCheck
     nursery: Tasks
     limits: SearchLimits
 
@@ -207,7 +207,7 @@ class Search:
         private_modules, key, h1 = self._sources.peers.private_modules, self._key, self._h1
         if (mesh := private_modules.mesh_for(key.module.path)) is None:
             return None
-        self._sources.policy_check.start(key)
+        self._sources.block_check.start(key)
         try:
             found = await private_modules.fetch(mesh, key, h1)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
@@ -270,7 +270,7 @@ class Search:
         is_offline = sources.upstream.is_offline
         if not is_offline:
             sources.prover.on_fetch_started(key)
-        sources.policy_check.start(key)
+        sources.block_check.start(key)
         found = await none_on_internal_error(sources.peers.fetcher.by_hash(key, self._h1, is_offline=is_offline))
         if found is not None:
             sources.last_neighbor_delivery = trio.current_time()
@@ -461,7 +461,7 @@ class Search:
             new_spool=partial(Spool, sources.store.temp),
             download=self._download_under_lease,
             upstream_error=lambda: self._upstream_error,
-            on_peer_source=partial(sources.policy_check.start, self._key),
+            on_peer_source=partial(sources.block_check.start, self._key),
         )
         meshes = peers.directories(self._key.module.path)
         return await none_on_internal_error(chain.run(meshes)) if meshes else None
@@ -478,7 +478,7 @@ class Search:
         try:
             if self._is_zip:
                 result = await self._download_zip(h1, spool or Spool(sources.store.temp), incoming)
-                sources.policy_check.record_download(key)
+                sources.block_check.record_download(key)
                 return result
             sink = BytesSink()
             with sources.metadata_latency.measure():
@@ -488,7 +488,7 @@ class Search:
         except SourceError as error:
             self._upstream_error = error
             if isinstance(error, PolicyRefusal):
-                await sources.policy_check.record_refusal(key, error)
+                await sources.block_check.record_refusal(key, error)
             raise
 
     async def _download_zip(self, h1: str | None, spool: Spool, incoming: IncomingFile | None) -> FetchResult:

@@ -59,7 +59,7 @@ class _Probe:
     refusal: PolicyRefusal | None = None
 
 
-class PolicyCheck:
+class UpstreamBlockCheck:
     """Obtains the upstream's verdicts on zips, and passes refusals to `withdrawals`."""
 
     def __init__(

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.limits import PolicyLimits
-    from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.sharing.bucket_writer import BucketWriter
 
 
@@ -33,14 +33,14 @@ class WithdrawalReports:
 
     def __init__(
         self,
-        policy_check: PolicyCheck,
+        block_check: UpstreamBlockCheck,
         meshes: Callable[[], Sequence[Mesh]],
         local_files: LocalFiles,
         writer: BucketWriter | None,
         nursery: Tasks,
         limits: PolicyLimits,
     ) -> None:
-        self._policy_check = policy_check
+        self._block_check = block_check
         self._meshes = meshes
         self._local_files = local_files
         self._writer = writer
@@ -75,7 +75,7 @@ class WithdrawalReports:
             key = FileKey(ModuleVersion(report.path, report.version), FileKind.ZIP)
             if self._local_files.has_usable(key):
                 if self._rate.allow(call.peer, now=trio.current_time()):
-                    self._policy_check.recheck(key.module)
+                    self._block_check.recheck(key.module)
             elif self._writer is not None and self._rate.allow(call.peer, now=trio.current_time()):
                 self._nursery.start_soon(self._recheck_in_bucket, self._writer, key)
         await trio.lowlevel.checkpoint()
@@ -85,4 +85,4 @@ class WithdrawalReports:
         with suppress(SourceError):
             if not await writer.has_file(key):
                 return
-        self._policy_check.recheck(key.module)
+        self._block_check.recheck(key.module)

@@ -19,7 +19,7 @@ from p2pmods.base.concurrency.supervision import (
 )
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.info import parse_info
-from p2pmods.mesh.directory.seed_requests import Replication
+from p2pmods.mesh.directory.seed_requests import SeedRequests
 from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import Discovery
 from p2pmods.mesh.discovery.network_watch import MachineWatch
@@ -36,7 +36,7 @@ from p2pmods.proxy.fetch.peers import client
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.store.store import Store
 from tests.mesh.test_two_nodes import download
-from tests.world import open_cluster, wait_met, wait_offered
+from tests.world import open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -197,7 +197,7 @@ FAULTY: Final = (
     (Membership, "receive_request"),
     (Roles, "apply_events"),
     (Prover, "_run_round"),
-    (Replication, "seeds"),
+    (SeedRequests, "seeds"),
     (RoleDriver, "run"),
     (Store, "check_disk"),
     (SwimDriver, "_act"),
@@ -241,7 +241,7 @@ async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
                         bob.node.mesh.links.notify_nowait(ann.node_id, TableDigests(bytes(512), 0))
                     await trio.sleep(0.02)
             assert [name for name, times in remaining.items() if times] == []
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         # After so many errors, either node may have temporarily banned the other as a home.
         assert (await download(bob))["zip"] in ("peer", "upstream")
     assert internal_errors
@@ -257,7 +257,7 @@ async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
         await download(ann)
         await ann.wait_proven()
         bob = await cluster.start("bob", ann)
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         await wait_offered(bob)
         owner = OpenClaims if name == "claim" else client
         failing, _ = _failing(getattr(owner, name), 100)

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
 from p2pmods.base.httpd.certificate import CertificateError, ServerCertificate
-from p2pmods.base.httpd.message import Exchange, FileBody, Request, Response
+from p2pmods.base.httpd.message import FileBody, HttpExchange, Request, Response
 from p2pmods.base.httpd.parser import ServerLimits
 from tests.base.httpd.world import HOST, Client, World, hello, serving
 from tests.polling import wait_until
@@ -72,7 +72,7 @@ async def test_large_bodies_and_ranges_arrive_intact(certificate, tmp_path, vers
     (tmp_path / "file").write_bytes(CONTENT)
     context = client_context()
     context.maximum_version = version
-    exchanges: list[Exchange] = []
+    exchanges: list[HttpExchange] = []
 
     async def large(_request: Request) -> Response:
         return Response(200, [("ETag", '"a"')], FileBody.open(tmp_path / "file") if kind == "file" else CONTENT)
@@ -164,7 +164,7 @@ async def test_clients_beyond_the_limit_wait_instead_of_failing(certificate):
 
 
 async def test_a_handler_is_canceled_when_its_client_says_goodbye(certificate):
-    exchanges: list[Exchange] = []
+    exchanges: list[HttpExchange] = []
 
     async def endless(_request: Request) -> Response:
         await trio.sleep_forever()

@@ -23,7 +23,7 @@ from p2pmods.go.gocmd.run_go import find_real_go
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.polling import wait_until
-from tests.world import Client, Cluster, wait_met, zip_h1
+from tests.world import Client, Cluster, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -212,5 +212,5 @@ class Team:
         if is_on:
             enable(client.node.config.data, trimpath=False)
         self.machines.append(Machine(client, home, env, self.activity))
-        await wait_met(*(machine.client for machine in self.machines))
+        await wait_until_connected(*(machine.client for machine in self.machines))
         return self.machines[-1]

@@ -48,7 +48,7 @@ async def test_versions_that_nobody_has_cause_no_request_to_the_upstream(world, 
     bob = await start(cluster, "bob", eve)
     await wait_kept(bob, WIDGET)
     await wait_until(lambda: len(bob.node.commands.projects.team_use.__self__._attempts) >= 2)
-    assert (world.asked("invented"), world.asked("gadget")) == (0, 0)
+    assert (world.request_count("invented"), world.request_count("gadget")) == (0, 0)
 
 
 async def test_paths_that_the_team_does_not_share_are_not_copied(world, cluster, eve):

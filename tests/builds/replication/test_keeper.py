@@ -41,7 +41,7 @@ async def test_new_needs_arrive_with_their_records_before_any_request(world, clu
     await node.wait_proven()
     summary = (await node.status())["projects"]
     assert (summary["count"], summary["ready"], summary["replication"]["mode"]) == (1, 1, "own")
-    assert world.asked(".zip") == 2
+    assert world.request_count(".zip") == 2
 
 
 async def test_zips_that_no_build_reads_come_last(world, cluster):
@@ -62,7 +62,7 @@ async def test_files_in_the_module_cache_are_linked_and_survive_its_removal(worl
     node = await cluster.start("ann", replicate="own", module_cache=str(cache))
     await add_project(world, node, WIDGET)
     await wait_kept(node, WIDGET)
-    assert (world.asked(".zip"), (await node.status())["held"]["linked"]) == (0, len(world.zips[WIDGET]))
+    assert (world.request_count(".zip"), (await node.status())["held"]["linked"]) == (0, len(world.zips[WIDGET]))
     shutil.rmtree(cache)
     world.upstream.remove(WIDGET)
     assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
@@ -102,7 +102,7 @@ async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world,
         assert (await node.file(WIDGET, "mod")).status_code == 200
     await add_project(world, node, WIDGET)
     await wait_until(lambda: has(node, WIDGET))
-    assert world.asked(".info") == 1
+    assert world.request_count(".info") == 1
 
 
 async def test_file_that_no_build_reads_and_the_proxy_lacks_is_not_requested_again_soon(world, cluster):
@@ -142,7 +142,7 @@ async def test_rules_and_the_projects_private_patterns_apply(world, cluster):
     await node.get(f"/{SECRET.path}/@v/list")  # A command in another project treats the path as public.
     write_files(shop, project_files(world, SECRET, GADGET, WIDGET))
     await wait_kept(node, WIDGET)
-    assert (world.asked(f"{SECRET.path}/@v/v1"), world.asked("gadget/@v/v1.0.0.zip")) == (0, 0)
+    assert (world.request_count(f"{SECRET.path}/@v/v1"), world.request_count("gadget/@v/v1.0.0.zip")) == (0, 0)
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,11 @@ async def test_nothing_is_fetched_while_the_node_must_hold_back(world, cluster, 
     await node.control("POST", "pause", {"paused": not settings})
     await add_project(world, node, WIDGET)
     summary = await wait_summary(node, lambda summary: summary["replication"]["problem"])
-    assert (reason in summary["replication"]["problem"], summary["ready"], world.asked("widget")) == (True, 0, 0)
+    assert (reason in summary["replication"]["problem"], summary["ready"], world.request_count("widget")) == (
+        True,
+        0,
+        0,
+    )
     warnings = [item["text"] for item in (await node.status())["verdict"]["attention"]]
     assert any("not being kept" in text for text in warnings) == (reason == "disk_limit")
     if not settings:
@@ -169,7 +173,7 @@ async def test_downloads_wait_for_a_build(world, cluster, monkeypatch):
     checks = []
 
     def is_compiling(_watcher):
-        checks.append(world.asked("widget"))
+        checks.append(world.request_count("widget"))
         return not finished.is_set()
 
     finished = trio.Event()

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.builds.replication import replicator
-from p2pmods.builds.replication.exchange import Exchange
+from p2pmods.builds.replication.exchange import CatalogExchange
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
@@ -210,7 +210,7 @@ async def test_machine_keeps_only_what_its_user_has_agreed_to(world, cluster, se
 async def test_older_node_gets_no_request_and_is_no_copy(world, cluster, monkeypatch):
     world.publish()
     with monkeypatch.context() as patch:
-        patch.setattr(Exchange, "serve", lambda _self, _mesh: None)
+        patch.setattr(CatalogExchange, "serve", lambda _self, _mesh: None)
         old = await start(cluster, "old", replicate="off")
     del team_mesh(old, TEAM.name).links._handlers[Survey]
     assert await fetch_statuses(old, WIDGET) == {200}

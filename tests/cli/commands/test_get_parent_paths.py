@@ -55,7 +55,7 @@ async def test_a_parent_does_not_stand_in_for_a_nested_module_that_fails(world: 
         for target in targets + [str(NESTED)] * (kind != "removed"):  # An exact version would lift `rm`.
             done = await machine.run("get", target)
             assert (done.status, REASONS[kind] in done.err, ": not found" in done.err) == (1, True, False), done.err
-    assert not world.asked(f"{PARENT.path}/@")
+    assert not world.request_count(f"{PARENT.path}/@")
 
 
 async def test_a_package_of_a_cached_module_is_found_while_the_upstream_is_down(world: World) -> None:

@@ -26,7 +26,7 @@ from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.sources.bucket.test_private_modules import SECRET, upload
 from tests.sources.bucket.test_private_modules import node as bucket_node
 from tests.sources.bucket.test_uploads import download
-from tests.world import Client, World, open_cluster, wait_met
+from tests.world import Client, World, open_cluster, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -250,7 +250,7 @@ async def test_no_refused_file_passes_between_peers(world: World) -> None:
         for module in (*sent, *received):
             world.upstream.remove(module)
         bob = await cluster.start("bob", ann, offline=True)
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         assert set(sent) - set(await http_errors(world, bob, sent)) == set(
             rows("store", "modcache", kinds=["allowed"])
         )

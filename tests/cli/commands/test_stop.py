@@ -40,7 +40,7 @@ class HeldResponse:
         self.requested, self.release = trio.Event(), trio.Event()
         world.upstream.fault(ZIP, self)
 
-    async def __call__(self, exchange: faults.Exchange) -> None:
+    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         self.requested.set()
         await self.release.wait()
         await faults.send(exchange)

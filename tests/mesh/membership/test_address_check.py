@@ -14,7 +14,7 @@ from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.membership.address_check import UNCHECKED_DIAL_BURST, UNCHECKED_DIAL_RATE, AddressCheck
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.messages import DialFor, Introduced
-from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Holder, Providers, Wait
+from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Provider, Providers, Wait
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.machine import Membership
@@ -57,7 +57,7 @@ async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
     async with bystander() as (endpoint, connected):
         node, record = fake_node(endpoint)
         scene.eve.handlers[Claim] = replying(
-            Providers((Holder(node, digest(data), len(data), 0),), (record,))
+            Providers((Provider(node, digest(data), len(data), 0),), (record,))
             if how == "holds it"
             else Wait(ActiveDownload(node, TOKEN, 0), limited=False, record=record)
         )

@@ -18,7 +18,7 @@ from p2pmods.protocol.membership.messages import CatchUp, GetRoster, NewSecret, 
 from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, noise, wait_met
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_until_connected
 
 if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
@@ -282,7 +282,7 @@ async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, cl
         await cluster.stop(client)
     ann = await cluster.start("ann", swarm="public", module_cache=cache, offline=True)
     bob = await cluster.start("bob", ann, swarm="public", offline=True)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     before = bob.node.mesh
     assert await rotate(ann) == {bob.node_id: None}
     assert await get_zip(bob, world) == 200

@@ -15,7 +15,7 @@ from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.mesh.discovery import bind_peer_port
 from p2pmods.node import swarms
 from tests.mesh.test_private_swarms import OFFICE
-from tests.world import wait_met
+from tests.world import wait_until_connected
 
 
 @pytest.fixture(params=["default database", "custom database"])
@@ -64,4 +64,4 @@ async def test_host_in_the_peers_setting_is_found_on_the_team_port(cluster, monk
         closed.bind(("127.0.0.1", 0))
         monkeypatch.setattr(swarms, "PEER_PORT", closed.getsockname()[1])
         monkeypatch.setattr(swarms, "TEAM_PORT", int(ann.peer.split(":")[-1]))
-        await wait_met(ann, await cluster.start("bob", peers=[f"127.0.0.1:{swarms.PEER_PORT}"]))
+        await wait_until_connected(ann, await cluster.start("bob", peers=[f"127.0.0.1:{swarms.PEER_PORT}"]))

@@ -35,7 +35,7 @@ from tests.mesh.team.test_document_sync import create, impatient, invite, start,
 from tests.mesh.team.test_secret_rotation import team_mesh
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
 from tests.polling import wait_until
-from tests.world import WIDGET, noise, wait_met
+from tests.world import WIDGET, noise, wait_until_connected
 
 SIZES = pytest.mark.parametrize("size", [100, 2 * PIECE_THRESHOLD + 1000], ids=["whole", "in pieces"])
 
@@ -53,7 +53,7 @@ async def start_linked(cluster, *names, **settings):
     nodes = []
     for name in names:
         nodes.append(await cluster.start(name, *nodes, **settings))
-    await wait_met(*nodes)
+    await wait_until_connected(*nodes)
     pairs = list(itertools.permutations(nodes, 2))
     await wait_until(lambda: all(one.node.mesh.links.is_linked(other.node_id) for one, other in pairs))
     return nodes
@@ -170,12 +170,12 @@ async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world
     assert await fetch_statuses(ann) == {200}
     await send_home(ann)
     await wait_until(lambda: team_mesh(bob, TEAM.name).policy.is_over_vpn(ann.node_id))
-    asked_before = world.asked(".zip")
+    asked_before = world.request_count(".zip")
 
     async def acquire(_count):
         if is_origin_up:
             await trio.sleep_forever()
-        await wait_until(lambda: world.asked(".zip") > asked_before)
+        await wait_until(lambda: world.request_count(".zip") > asked_before)
 
     team_mesh(ann, TEAM.name).sender.vpn_rate_limiter.acquire = acquire
     if not is_origin_up:

@@ -33,7 +33,7 @@ from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import never_responding
 from tests.mesh.test_two_nodes import files_asked
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, wait_met, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -82,7 +82,7 @@ async def start_pair(world: World, room: Cluster) -> tuple[Client, Client]:
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await room.start("ann", module_cache=str(cache), offline=True)
     bob = await room.start("bob", ann, offline=True)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     return ann, bob
 
 
@@ -108,7 +108,7 @@ async def test_upstream_is_tried_before_requesting_by_hash(world: World, cluster
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await cluster.start("ann", module_cache=str(cache), offline=True)
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     world.upstream.fault("", faults.status(404))
     response = await (await command(bob, go_sum(world)))(WIDGET, "zip")
     assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
@@ -203,7 +203,7 @@ async def test_offline_public_peers_serve_a_file_with_a_cached_record(
     await cluster.stop(ann)
     ann = await cluster.start("ann", module_cache=str(cache), offline=True)
     bob = await cluster.start("bob", ann, offline=True)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     for node in (ann, bob):
         assert node.node.mesh is not None
         node.node.mesh.policy.is_public = True
@@ -236,7 +236,7 @@ async def test_pinned_file_is_deleted_once_the_database_contradicts_it(world: Wo
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await cluster.start("ann", module_cache=str(cache), offline=True)
     bob = await cluster.start("bob", ann, offline=True)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 200
     world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = genuine
     await cluster.stop(bob)
@@ -252,7 +252,7 @@ async def test_public_peer_gets_only_offered_files_by_hash(world: World, cluster
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
     await cluster.stop(bob)
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True  # Ann now counts as a public peer.
     digest = h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))

@@ -14,7 +14,7 @@ from tests.mesh.test_two_nodes import (
     start_nodes,
 )
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, noise, wait_met, wait_offered
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
 
 SIZE = 6 << 20  # approximate size of the zip in bytes
 
@@ -36,7 +36,7 @@ async def test_large_zip_comes_from_its_provider(world: World, cluster: Cluster)
     await download(ann)
     await ann.wait_proven()
     bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     await wait_offered(bob)
     upstream_requests = files_asked(world)
     response = await bob.file(WIDGET, "zip")
@@ -55,7 +55,7 @@ async def test_waiting_nodes_share_pieces(world: World, cluster: Cluster) -> Non
     world.upstream.fault("v1.0.0.zip", faults.trickle(size // 20, 0.05))
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 4 + ["upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
     fetcher = nodes[sources.index("upstream")]
     for node in nodes:
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
@@ -69,7 +69,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster
     nodes = await start_nodes(cluster, 4)
     begun, half = trio.Event(), trio.Event()
 
-    async def stall_at_half(exchange: faults.Exchange) -> None:
+    async def stall_at_half(exchange: faults.UpstreamExchange) -> None:
         async def send(upto: int) -> None:
             step = size // 40
             for at in range(0, upto, step):
@@ -100,7 +100,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster
     assert sorted(sources) == ["peer", "peer", "upstream"]
     # The second home may grant the new lease. If a waiter asks the first home before that home has heard of it, the
     # first home grants one too, and stops one of the two fetchers when it learns of the other.
-    assert world.asked("v1.0.0.zip") in (2, 3)
+    assert world.request_count("v1.0.0.zip") in (2, 3)
     for node in nodes[1:]:
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
     waiters = [node for node, source in zip(nodes[1:], sources, strict=True) if source == "peer"]

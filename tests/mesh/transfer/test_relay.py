@@ -19,7 +19,7 @@ from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
-from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+from p2pmods.protocol.directory.messages import ActiveDownload, Provider
 from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
@@ -72,7 +72,7 @@ class RelayHarness:
     stored: set[str] = field(default_factory=set)
     private: str = "example.org/private"
     handlers: dict[type, Any] = field(default_factory=dict)
-    downloads: list[Holder | ActiveDownload] = field(default_factory=list)
+    downloads: list[Provider | ActiveDownload] = field(default_factory=list)
     jobs: list[RelayJob] = field(default_factory=list)
     uploads: list[tuple[str, GetFile]] = field(default_factory=list)
     found: list[FileKey] = field(default_factory=list)
@@ -101,7 +101,7 @@ class RelayHarness:
         await trio.lowlevel.checkpoint()
         self.uploads.append((call.peer, call.message))
 
-    async def _download(self, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
+    async def _download(self, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None:
         assert key.kind is FileKind.ZIP
         self.downloads.append(source)
         self.jobs.append(job)
@@ -138,7 +138,7 @@ async def case() -> AsyncIterator[RelayHarness]:
 
 async def test_zip_is_relayed_while_it_arrives(case: RelayHarness) -> None:
     assert await case.receive(relay_request()) is None
-    assert case.downloads == [Holder(BOB, SHA, 0, 0)]
+    assert case.downloads == [Provider(BOB, SHA, 0, 0)]
     [(peer, wanted)] = case.uploads
     assert (peer, wanted.key, wanted.offset, wanted.sha256) == (EVE, KEY, 0, None)
     assert [wanted.token] == [job.token for job in case.jobs]
@@ -292,7 +292,7 @@ class FakeRoutes:
 
     async def receive(self) -> list[str]:
         partial = PieceBuffer(Spool(_no_temp), open_gate())
-        return await self.receiving.from_holders(KEY, [Holder(BOB, SHA, 3, 0)], partial, lambda _count: None)
+        return await self.receiving.from_holders(KEY, [Provider(BOB, SHA, 3, 0)], partial, lambda _count: None)
 
 
 def _no_temp() -> Any:
@@ -314,7 +314,7 @@ async def test_unreachable_node_is_not_dialed_again() -> None:
 async def test_direct_download_uses_no_relay() -> None:
     routes = FakeRoutes(is_known=True)
     with pytest.raises(PeerNotReached):
-        await routes.receiving.download_whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
+        await routes.receiving.download_whole(KEY, Provider(BOB, SHA, 3, 0), BytesSink())
     assert routes.tried == ["direct"]
 
 
@@ -326,7 +326,7 @@ class Dripping(FakeResponse):
 
 
 async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock: MockClock) -> None:
-    receiving, holder = FakeRoutes(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
+    receiving, holder = FakeRoutes(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Provider(BOB, SHA, 1000, 0)
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
         await receiving.download_whole(KEY, holder, BytesSink())
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):

@@ -15,7 +15,7 @@ from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, IncomingFile, Incom
 from p2pmods.mesh.transfer.receiver import holders_of_most_common
 from p2pmods.mesh.transfer.sender import FileSender, OpenFile
 from p2pmods.mesh.upload_policy import UploadRateLimiter
-from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Holder
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Provider
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import IN_PIECES, ZIP, FileHead, GetFile
@@ -34,9 +34,9 @@ KEY = FileKey(WIDGET, FileKind.ZIP)
 
 
 def test_most_common_object_is_requested() -> None:
-    holders = [Holder(ANN, ONE, 3, 0), Holder(BOB, OTHER, 3, 0), Holder(EVE, OTHER, 3, 0)]
+    holders = [Provider(ANN, ONE, 3, 0), Provider(BOB, OTHER, 3, 0), Provider(EVE, OTHER, 3, 0)]
     assert holders_of_most_common(holders) == holders[1:]
-    assert holders_of_most_common([Holder(ANN, ONE, 3, 0), Holder(BOB, ONE, 4, 0)]) == [Holder(ANN, ONE, 3, 0)]
+    assert holders_of_most_common([Provider(ANN, ONE, 3, 0), Provider(BOB, ONE, 4, 0)]) == [Provider(ANN, ONE, 3, 0)]
     assert holders_of_most_common([]) == []
 
 

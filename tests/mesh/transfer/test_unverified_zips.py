@@ -54,7 +54,7 @@ class Halfway:
     reached: trio.Event = field(default_factory=trio.Event)
     resume: trio.Event = field(default_factory=trio.Event)
 
-    async def __call__(self, exchange: faults.Exchange) -> None:
+    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         """Send the response in two halves. This makes the object usable as an upstream fault."""
         await exchange.send_head(exchange.response)
         await self.send(exchange.response.body, exchange.stream.send_all)
@@ -327,7 +327,7 @@ async def test_restart_from_a_local_source_is_hidden(
     data, spy = scene.world.zips[module], Spy(scene, module)
     SourceContext(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
 
-    async def abort_midway(exchange: faults.Exchange) -> None:
+    async def abort_midway(exchange: faults.UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(data[:first])
         await spy.wait_for_bytes(first)
@@ -404,7 +404,7 @@ async def test_late_record_releases_the_bytes_so_far(scene: Scene) -> None:
     module = publish(scene)
     data, may_answer = scene.world.zips[module], trio.Event()
 
-    async def answer_late(exchange: faults.Exchange) -> None:
+    async def answer_late(exchange: faults.UpstreamExchange) -> None:
         await may_answer.wait()
         await faults.send(exchange)
 
@@ -473,7 +473,7 @@ async def test_mirror_with_credentials_is_asked_once(
     nodes = await start_nodes(cluster, 3)
     world.upstream.fault("v1.0.0.zip", faults.trickle(LARGE // 10, 0.1))
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
     outcomes = [node.node.mesh.zip_claims.outcomes for node in nodes if node.node.mesh is not None]
     # They waited for the fetcher, and made no other request.
     assert sum(outcome[FETCHER] for outcome in outcomes) == 2
@@ -490,7 +490,7 @@ async def test_waiting_nodes_do_not_request_from_a_slow_mirror_with_credentials(
     nodes = await start_nodes(cluster, 3)
     world.upstream.fault("v1.0.0.zip", faults.trickle(SMALL // 60, 0.1))
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 @pytest.mark.usefixtures("no_prefetch")
@@ -502,7 +502,7 @@ async def test_provider_of_a_zip_also_sends_its_record(
     world.publish(text=noise(2 * SMALL))
     nodes = await start_nodes(cluster, 4)
     assert sorted(await fetch_all(nodes)) == ["peer"] * 3 + ["upstream"]
-    assert world.asked("/lookup/") == 1
+    assert world.request_count("/lookup/") == 1
 
 
 async def test_without_database_nobody_waits_for_a_fetcher(world: World, cluster: Cluster) -> None:

@@ -16,7 +16,7 @@ from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.testing.upstream_faults import Exchange
+    from p2pmods.testing.upstream_faults import UpstreamExchange
     from tests.world import Client, World
 
 FILES = [[WIDGET.path, WIDGET.version, kind.value] for kind in FileKind]
@@ -64,7 +64,7 @@ async def test_invalid_names_do_not_fail_the_other_files(world: World) -> None:
 async def test_fetching_stops_when_the_client_disconnects(world: World) -> None:
     reached, released = trio.Event(), trio.Event()
 
-    async def wait(exchange: Exchange) -> None:
+    async def wait(exchange: UpstreamExchange) -> None:
         reached.set()
         await released.wait()
         await faults.status(404)(exchange)

@@ -60,7 +60,7 @@ async def test_command_with_access_does_not_share_another_commands_failure(world
         assert statuses[f"{denied} v1.0.0.mod"] == 200  # It is cached now.
         reports = [await node.status(), await node.control("GET", f"sessions/{allowed}"), await node.why(SECRET)]
         assert "t0ken" not in json.dumps(reports)
-    assert world.asked("secret") == 0
+    assert world.request_count("secret") == 0
 
 
 @pytest.mark.parametrize("environ", [{"A": "x" * (10 << 20)}, {"A": "x\0"}, {"A=": "x"}, ["x"], "x"])

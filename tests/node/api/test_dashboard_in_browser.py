@@ -29,7 +29,7 @@ from tests.mesh.test_private_swarms import OFFICE
 from tests.node.api import test_go_sessions as plain
 from tests.node.api.test_dashboard import session
 from tests.privacy import FixedPrivacy
-from tests.world import WIDGET, open_cluster, wait_met, wait_offered
+from tests.world import WIDGET, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -146,7 +146,7 @@ async def test_dashboard_shows_transfers_between_peers(world: World, page: Page)
         await cedar.file(WIDGET, "zip")
         await cedar.file(WIDGET, "mod")
         ann = await cluster.start("ann", cedar, name="ann")
-        await wait_met(cedar, ann)
+        await wait_until_connected(cedar, ann)
         await wait_offered(ann)
         await open_page(page, ann)
         assert not page.is_shown("#activity")

@@ -61,7 +61,7 @@ def require_concurrent_requests(world, ending, count):
     """
 
     async def hold(exchange):
-        await wait_until(lambda: world.asked(ending) >= count)
+        await wait_until(lambda: world.request_count(ending) >= count)
         await upstream_faults.send(exchange)
 
     world.upstream.fault(ending, hold)
@@ -129,7 +129,7 @@ async def test_command_about_one_module_prefetches_nothing_of_the_project(world,
         await go(node, directory, f"{line} {WIDGET}")
         await node.wait_proven()
     assert not [path for path in world.upstream.requests if "/m00" in path and not path.endswith(".mod")]
-    assert line != "install -n" or not world.asked("/m00")
+    assert line != "install -n" or not world.request_count("/m00")
 
 
 async def test_go_sum_gives_access_to_a_teammates_module_cache_in_an_outage(world):
@@ -293,7 +293,7 @@ async def test_unreadable_project_is_served_and_none_of_its_modules_is_prefetche
     async with world.node() as node:
         assert await request_as_process(node, directory) == 200
         await node.wait_proven()
-    assert not world.asked("/m000")
+    assert not world.request_count("/m000")
 
 
 @on_linux

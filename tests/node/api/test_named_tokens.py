@@ -189,7 +189,7 @@ async def test_a_public_client_cannot_tell_a_private_module_from_a_missing_one(
             for route in ROUTES[:6] * 2:
                 for path in (SECRET.path, CORP.path):
                     assert (await node.get(route.replace("PATH", path), **private)).status_code == 200, route
-        assert not world.asked("lookup/corp.example")
+        assert not world.request_count("lookup/corp.example")
 
 
 async def test_a_list_has_only_the_public_versions(world: World) -> None:

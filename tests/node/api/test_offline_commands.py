@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.concurrency.request_context import is_command_offline, offline_command
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.go.gomod.module import FileKey, FileKind
-from tests.world import WIDGET, wait_met, wait_offered
+from tests.world import WIDGET, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     import trio
@@ -48,7 +48,7 @@ async def test_offline_command_is_not_sent_to_another_database(world: World) -> 
 async def test_offline_command_gets_files_from_peers(world: World) -> None:
     world.publish()
     async with world.node("ann", **world.meshed()) as ann, world.node("bob", **world.meshed(ann)) as bob:
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         assert await statuses(ann, offline=False) == [200] * 6
         await ann.wait_proven()
         await wait_offered(bob)

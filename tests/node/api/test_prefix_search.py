@@ -136,5 +136,5 @@ async def test_a_private_prefix_is_not_sent_to_the_mirror(world, second, monkeyp
     settings = {"upstream": f"{world.upstream.url},{second.url}", "no_proxy": CHILD.path, "sumdb": "off"}
     async with world.node(**settings) as node:
         await go(node, project(world, []), f"get {CHILD.path}", check=False, GOVCS="*:off")
-    assert world.asked(PARENT.path)
-    assert not world.asked(CHILD.path)
+    assert world.request_count(PARENT.path)
+    assert not world.request_count(CHILD.path)

@@ -54,7 +54,7 @@ async def test_published_zip_is_served_like_any_other(world: World) -> None:
         files = (await node.why(LIB))["files"]
     assert [file["source"]["kind"] for file in files] == ["published"] * 3
     assert [file["evidence"] for file in files] == [[{"kind": "published", "publisher": "ann"}]] * 3
-    assert world.asked("git.corp.example") == 0
+    assert world.request_count("git.corp.example") == 0
 
 
 @pytest.mark.parametrize(
@@ -230,7 +230,7 @@ async def test_possibly_private_path_is_not_sent_to_the_upstream(world: World) -
         assert response.status_code == 400
         assert "GOPRIVATE" in response.text
         assert (await node.status())["held"]["files"] == 0
-    assert world.asked(LIB.path) == 0
+    assert world.request_count(LIB.path) == 0
 
 
 async def test_sessions_private_patterns_apply_to_an_upload(world: World) -> None:
@@ -238,7 +238,7 @@ async def test_sessions_private_patterns_apply_to_an_upload(world: World) -> Non
     async with world.node() as node:
         session = await node.control("POST", "sessions", {"private": [lists]})
         assert (await put(node, zip_of(), path=f"/{session['token']}")).status_code == 201
-    assert world.asked(LIB.path) == 0
+    assert world.request_count(LIB.path) == 0
 
 
 async def test_public_version_must_match_the_checksum_database(world: World) -> None:

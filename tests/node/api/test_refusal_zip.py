@@ -46,7 +46,7 @@ async def test_go_shows_the_rule_and_caches_no_zip(world, line):
         result = await go(node, directory, line, check=False, GOPROXY="", GOENV=str(env_file))
     assert result.returncode == 1
     assert b"see SEC-142" in result.stderr
-    assert not world.asked(".zip")
+    assert not world.request_count(".zip")
     assert not list(Path(f"{directory}-cache").rglob("*.zip*"))
 
 
@@ -61,7 +61,7 @@ async def test_a_go_that_cannot_be_inspected_gets_no_denied_version(world, monke
         env_file.write_text(f"GOPROXY={with_fallback(world, node, f'{mark}|')}\n")
         result = await go(node, directory, "build .", program=program, check=False, GOPROXY="", GOENV=str(env_file))
     assert b"see SEC-142" in result.stderr
-    assert not world.asked(".zip")
+    assert not world.request_count(".zip")
 
 
 @pytest.mark.parametrize("token", ["", "/0123456789abcdef0123"])
@@ -93,7 +93,7 @@ async def test_go_gets_no_denied_toolchain(world):
         proxies = f"{node.node.url}|{world.upstream.url}"
         result = await go(node, world.directory, "version", check=False, GOPROXY=proxies, GOTOOLCHAIN="go1.99.0")
     assert b"no allow rule matches" in result.stderr
-    assert not world.asked("toolchain")
+    assert not world.request_count("toolchain")
 
 
 @pytest.mark.go

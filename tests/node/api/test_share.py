@@ -84,7 +84,7 @@ async def test_private_and_unverified_modules_look_like_unknown_ones(world: Worl
         }
         assert len(responses) == 1
         assert responses.pop()[0] == 404
-        assert world.asked(unknown.path) == 0  # Nothing is fetched for a guest.
+        assert world.request_count(unknown.path) == 0  # Nothing is fetched for a guest.
         assert (await node.status())["share"]["clients"] == []
 
 

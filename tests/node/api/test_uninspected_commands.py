@@ -64,7 +64,7 @@ async def test_a_pattern_that_the_node_has_seen_applies_and_public_downloads_wor
         failed = await run(f"mod download {SECRET}/lib@v1.0.0", check=False)
         await run("build .")
         problems = (await node.status())["verdict"]["attention"]
-    assert not world.asked(SECRET)
+    assert not world.request_count(SECRET)
     assert HIDDEN_GO[how] in failed.stderr.decode()
     assert any(HIDDEN_GO[how] in problem["text"] for problem in problems)
 
@@ -76,7 +76,7 @@ async def test_a_pattern_that_matches_everything_applies_only_while_its_command_
         run = partial(go, node, directory, program=hidden_go(how, world.directory, monkeypatch), GONOPROXY="p2pmods")
         await run(f"mod download {SECRET}/lib@v1.0.0", check=False, GOPRIVATE="*")
         await run("build .")
-    assert not world.asked(SECRET)
+    assert not world.request_count(SECRET)
 
 
 @pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
@@ -91,7 +91,7 @@ async def test_the_patterns_of_a_shell_that_ran_p2pmods_apply(world, is_running)
     async with world.node(environ=NO_NETWORK) as node:
         await node.get(f"/{SECRET}/lib/@v/v1.0.0.mod")
         assert (await node.status())["private"]["shells"] == [SECRET]
-    assert not world.asked(SECRET)
+    assert not world.request_count(SECRET)
 
 
 async def test_a_client_that_is_not_written_in_go_is_not_reported(world):

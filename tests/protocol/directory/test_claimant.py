@@ -33,8 +33,8 @@ from p2pmods.protocol.directory.messages import (
     ActiveDownload,
     FetchYourself,
     Grant,
-    Holder,
     LookupReply,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -137,7 +137,7 @@ def terms(home: ClusterMember = FIRST, node: ClusterMember = ANN) -> SignedLease
 
 
 def provided_by(*nodes: ClusterMember) -> Providers:
-    return Providers(tuple(Holder(node.id, bytes(32), 9, 0) for node in nodes), ())
+    return Providers(tuple(Provider(node.id, bytes(32), 9, 0) for node in nodes), ())
 
 
 def upstream(actions: list[Any]) -> list[bool]:
@@ -547,7 +547,7 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
 
 
 def providers(*members: ClusterMember, size: int = 1000) -> Providers:
-    return Providers(tuple(Holder(node.id, bytes(32), size, 0) for node in members), ())
+    return Providers(tuple(Provider(node.id, bytes(32), size, 0) for node in members), ())
 
 
 @pytest.mark.parametrize(("provider", "banned"), [(BOB, set()), (EVE, {FIRST.id})])

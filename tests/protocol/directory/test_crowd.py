@@ -23,9 +23,9 @@ from p2pmods.protocol.directory.messages import (
     Advert,
     DirectorAdvert,
     Grant,
-    Holder,
     LeafAdvert,
     LeafFiles,
+    Provider,
     Providers,
     Renew,
     RetryAfter,
@@ -254,7 +254,7 @@ def test_home_that_timed_out_is_still_listed_as_a_provider(urgent, answer):
 
 def test_deferred_claimant_keeps_complaining_about_its_providers():
     ann = ClaimDriver()
-    ann.answer(Providers((Holder(LEAVES[0].id, bytes(32), 1, 0),), ()))
+    ann.answer(Providers((Provider(LEAVES[0].id, bytes(32), 1, 0),), ()))
     ann.lose()
     for _ in range(3):
         ann.answer(RetryAfter(3000))
@@ -303,7 +303,7 @@ def test_busy_providers_do_not_send_a_crowd_upstream_before_the_deadline(is_crow
     ann = ClaimDriver()
     ann.view.set_view(View(ann.view.directors, is_crowded=is_crowded))
     while not of_type(GoUpstream, ann.actions):
-        ann.answer(Providers((Holder(LEAVES[0].id, bytes(32), 1, 0),), ()))
+        ann.answer(Providers((Provider(LEAVES[0].id, bytes(32), 1, 0),), ()))
         ann.wait(0.5)
     assert ann.now - 10 <= gives_up_after + 0.5
     assert (ann.now - 10 >= LIMITS.claim_budget) is is_crowded

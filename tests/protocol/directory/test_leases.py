@@ -22,8 +22,8 @@ from p2pmods.protocol.directory.messages import (
     Capabilities,
     FetchYourself,
     Grant,
-    Holder,
     LookupReply,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -358,7 +358,7 @@ def test_fetch_yourself_delays_the_upstream_download(cluster: DirectoryCluster) 
     "answer",
     [
         lambda number: Wait(ActiveDownload(EVE.id, b"%16d" % number, 0), False, None),
-        lambda number: Providers((Holder(EVE.id, bytes(32), 9, number),), ()),
+        lambda number: Providers((Provider(EVE.id, bytes(32), 9, number),), ()),
     ],
     ids=["fetchers", "providers"],
 )

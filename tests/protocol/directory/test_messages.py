@@ -33,13 +33,13 @@ from p2pmods.protocol.directory.messages import (
     Grant,
     GrantIntent,
     GrantIntentReply,
-    Holder,
     Holding,
     LeafAdvert,
     LeafFiles,
     Location,
     Lookup,
     LookupReply,
+    Provider,
     Providers,
     Release,
     Renew,
@@ -56,7 +56,7 @@ from simulations.virtual.directory_cluster import CAN_VERIFY
 from tests.protocol.directory.parts import ANN, KEY, holding
 
 NODE = ANN.id
-HOLDER = Holder(NODE, bytes(32), MAX_ZIP_SIZE, MAX_AGE)
+HOLDER = Provider(NODE, bytes(32), MAX_ZIP_SIZE, MAX_AGE)
 DOWNLOAD = ActiveDownload(NODE, bytes(16), MAX_ZIP_SIZE)
 TERMS = SignedLease(NODE, bytes(16), NODE, bytes(64))
 RECORD = bytes(MAX_RECORD)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.directory.limits import SeedLimits
-from p2pmods.protocol.directory.replication_queue import Copy, CopyQueue
+from p2pmods.protocol.directory.replication_queue import CopyQueue, QueuedVersion
 
 ANN, BOB = "ann", "bob"
 LIMITS = SeedLimits()
@@ -41,7 +41,7 @@ def test_files_of_one_version_become_one_delayed_copy() -> None:
     assert queue.next(now=LIMITS.first_try_delay - 0.01) is None
     assert queue.next_timer() == LIMITS.first_try_delay
     first, second = queue.next(now=LIMITS.first_try_delay), queue.next(now=LIMITS.first_try_delay)
-    assert (first, second) == (Copy(version(1), True), Copy(version(2), False))
+    assert (first, second) == (QueuedVersion(version(1), True), QueuedVersion(version(2), False))
     assert first is not None
     assert first.file_keys == (mod_key(1), zip_key(1))
     assert second is not None
@@ -56,11 +56,11 @@ def test_files_of_one_version_become_one_delayed_copy() -> None:
 def test_zip_requested_during_the_metadata_copy_stays_queued() -> None:
     queue = filled(mod_key(1))
     copy = queue.next(now=LIMITS.first_try_delay)
-    assert copy == Copy(version(1), False)
+    assert copy == QueuedVersion(version(1), False)
     queue.put(zip_key(1), BOB, now=1.5, unix_time=NOON)
     queue.done(copy, now=2.0)
     again = queue.next(now=2.0)
-    assert again == Copy(version(1), True)
+    assert again == QueuedVersion(version(1), True)
     queue.put(mod_key(1), BOB, now=2.1, unix_time=NOON)
     queue.done(again, now=2.2)
     assert len(queue) == 0

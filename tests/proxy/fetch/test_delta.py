@@ -22,13 +22,13 @@ from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, mak
 from p2pmods.testing.upstream import FIRST_BYTE, FakeUpstream
 from tests.mesh.transfer.test_malicious_providers import deflate_incomplete_codes
 from tests.polling import TIMEOUT, wait_until
-from tests.world import WIDGET, open_cluster, wait_met, zip_h1
+from tests.world import WIDGET, open_cluster, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from p2pmods.testing.upstream_faults import Exchange, FakeRequest, FakeResponse, Fault
+    from p2pmods.testing.upstream_faults import FakeRequest, FakeResponse, Fault, UpstreamExchange
     from tests.world import Client, World
 
 # By default, a node gives up on a delta if the checksum database lookup takes 0.25 s, as it may on a busy disk.
@@ -116,7 +116,7 @@ def after_tail(fault: Fault) -> Fault:
 def altered(change: Callable[[FakeResponse], FakeResponse]) -> Fault:
     """Return a fault that alters every 206 response."""
 
-    async def fault(exchange: Exchange) -> None:
+    async def fault(exchange: UpstreamExchange) -> None:
         response = exchange.response
         await faults.send(replace(exchange, response=change(response) if response.status == 206 else response))
 
@@ -232,7 +232,7 @@ async def test_a_base_whose_deflate_stream_go_would_reject_is_not_used(upgrade: 
 @pytest.mark.posix("removing an open file")
 @pytest.mark.parametrize("is_truncated", [False, True])
 async def test_a_base_that_is_evicted_midway(upgrade: Upgrade, is_truncated: bool) -> None:
-    async def evict(exchange: Exchange) -> None:
+    async def evict(exchange: UpstreamExchange) -> None:
         upgrade.base_file.write_bytes(b"") if is_truncated else upgrade.base_file.unlink()
         await faults.send(exchange)
 
@@ -273,7 +273,7 @@ async def test_a_file_that_changes_between_two_ranges(upgrade: Upgrade, has_vali
     world = upgrade.world
     upgrade.publish()
 
-    async def repack(exchange: Exchange) -> None:
+    async def repack(exchange: UpstreamExchange) -> None:
         upgrade.publish(make_module_zip(NEW, dict(reversed(NEW_FILES.items()))), recorded=False)
         await (faults.send if has_validator else with_headers({"ETag": ""}))(exchange)
 
@@ -397,7 +397,7 @@ async def test_peers_get_the_finished_zip_from_the_lease_holder(upgrade: Upgrade
         upgrade.cache(upgrade.base_file.read_bytes().replace(OLD_FILES["file00"][:9], bytes(9)))
     has_started = trio.Event()
 
-    async def wait_for_peer(exchange: Exchange) -> None:
+    async def wait_for_peer(exchange: UpstreamExchange) -> None:
         has_started.set()
         await faults.late(0.05)(exchange)
 
@@ -405,7 +405,7 @@ async def test_peers_get_the_finished_zip_from_the_lease_holder(upgrade: Upgrade
     async with open_cluster(upgrade.world) as cluster:
         holder = await cluster.start("holder", **upgrade.settings)
         peer = await cluster.start("peer", holder)
-        await wait_met(holder, peer)
+        await wait_until_connected(holder, peer)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(upgrade.download, holder)
             await has_started.wait()
@@ -422,7 +422,7 @@ async def test_a_delta_pays_sooner_while_peers_use_the_uplink(upgrade: Upgrade, 
         upgrade.world.publish(module)
     started, release = set(), trio.Event()
 
-    async def hold(exchange: Exchange) -> None:
+    async def hold(exchange: UpstreamExchange) -> None:
         started.add(exchange.request.path)
         await release.wait()
         await faults.send(exchange)
@@ -431,7 +431,7 @@ async def test_a_delta_pays_sooner_while_peers_use_the_uplink(upgrade: Upgrade, 
     async with open_cluster(upgrade.world) as cluster, trio.open_nursery() as nursery:
         peer = await cluster.start("peer")
         node = await cluster.start("node", peer, **upgrade.settings)
-        await wait_met(node, peer)
+        await wait_until_connected(node, peer)
         for module in others:
             nursery.start_soon(peer.file, module, "zip")
         await wait_until(lambda: len(started) == len(others))

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from p2pmods.proxy.fetch.limits import PolicyLimits
-from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
 from p2pmods.testing import upstream_faults as faults
 from tests.proxy.fetch.test_upstream_block_check import (
     MALWARE,
@@ -35,9 +35,9 @@ async def test_a_firewall_that_refuses_ranges_blocks_no_zip(world, status):
         let_a_day_pass(node)
         world.upstream.fault("/example.org/", without_ranges(status))
         assert (await node.file(modules[0], "zip")).status_code == 200
-        requests = world.asked(".zip")
+        requests = world.request_count(".zip")
         assert (await node.file(modules[1], "zip")).status_code == 200
-        assert world.asked(".zip") == requests + 1  # The node has learned to send no range.
+        assert world.request_count(".zip") == requests + 1  # The node has learned to send no range.
         assert not open_alarms(node)
 
 
@@ -80,7 +80,7 @@ async def test_a_blocked_version_that_exists_raises_an_alarm(world, evidence):
 
 
 async def test_a_refusal_counts_once_a_peer_has_delivered_the_unknown_version(world, monkeypatch):
-    monkeypatch.setattr(PolicyCheck, "_exists", AsyncMock(return_value=False))
+    monkeypatch.setattr(UpstreamBlockCheck, "_exists", AsyncMock(return_value=False))
     world.publish()
     async with open_cluster(world) as cluster:
         _, bob = await two_nodes(cluster)

@@ -34,7 +34,7 @@ async def test_first_request_is_served_from_the_upstream_and_the_second_from_the
             assert first.content == again.content
             assert again.headers["ETag"] == f'"{hashlib.sha256(again.content).hexdigest()}"'
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 async def test_mod_request_downloads_no_zip(world: World) -> None:
@@ -42,7 +42,7 @@ async def test_mod_request_downloads_no_zip(world: World) -> None:
     async with world.node() as node:
         await node.file(WIDGET, "mod")
         await node.wait_proven()
-    assert world.asked(".zip") == 0
+    assert world.request_count(".zip") == 0
 
 
 async def test_64_concurrent_requests_for_a_zip_cause_one_upstream_request(world: World) -> None:
@@ -57,7 +57,7 @@ async def test_64_concurrent_requests_for_a_zip_cause_one_upstream_request(world
             for _ in range(64):
                 nursery.start_soon(download)
         assert bodies == [world.zips[WIDGET]] * 64
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 async def test_download_continues_when_its_client_disconnects(world: World) -> None:
@@ -65,7 +65,7 @@ async def test_download_continues_when_its_client_disconnects(world: World) -> N
     released = trio.Event()
     requested = trio.Event()
 
-    async def slow(exchange: faults.Exchange) -> None:
+    async def slow(exchange: faults.UpstreamExchange) -> None:
         requested.set()
         await released.wait()
         await faults.send(exchange)
@@ -78,7 +78,7 @@ async def test_download_continues_when_its_client_disconnects(world: World) -> N
         with trio.CancelScope(shield=True):
             released.set()
             assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
-    assert world.asked("v1.0.0.zip") == 1
+    assert world.request_count("v1.0.0.zip") == 1
 
 
 async def test_cached_module_is_served_offline(world: World) -> None:
@@ -195,7 +195,7 @@ async def test_cached_only_request_does_not_reach_the_upstream(world: World, mec
             return (await node.get(f"/cached-only{path}")).status_code
 
         assert await get() == 404
-        assert world.asked("widget") == 0
+        assert world.request_count("widget") == 0
         await node.get(path)
         assert await get() == 200
 

@@ -68,7 +68,7 @@ async def test_request_that_missed_just_before_the_file_arrived_does_not_fetch_i
             arrived.set()
         written.set()
         assert (await node.status())["held"]["files"] == 1
-    assert world.asked("v1.0.0.mod") == 1
+    assert world.request_count("v1.0.0.mod") == 1
 
 
 async def test_write_behind_survives_duplicate_files_and_failing_commits(
@@ -203,7 +203,7 @@ async def test_client_lookup_of_a_private_path_is_not_sent_to_the_checksum_datab
         response = await node.get(f"/sumdb/sum.example.org/lookup/{module}")
         assert response.status_code == 403
         assert "no_sumdb" in response.text
-    assert not world.asked("corp.example.com")
+    assert not world.request_count("corp.example.com")
 
 
 def test_postponed_verification_is_due_after_the_clock_is_set_back(tmp_path: Path) -> None:

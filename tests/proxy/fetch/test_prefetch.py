@@ -27,7 +27,7 @@ from tests.polling import wait_until
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
-    from p2pmods.testing.upstream_faults import Exchange
+    from p2pmods.testing.upstream_faults import UpstreamExchange
     from tests.world import Client, World
 
 MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in range(200)]
@@ -127,18 +127,18 @@ async def test_prefetching_stops_when_the_command_ends(world: World) -> None:
         command = await Command.begin(node, sums(world, modules), modules)
         released = trio.Event()
 
-        async def hold(exchange: Exchange) -> None:
+        async def hold(exchange: UpstreamExchange) -> None:
             if modules[0].path not in exchange.request.path:
                 await released.wait()
             await faults.send(exchange)
 
         world.upstream.fault(".info", hold)
         assert await command.get(modules[0], "info") == 200
-        await wait_until(lambda: world.asked(".info") >= 1 + MAX_IN_FLIGHT)
+        await wait_until(lambda: world.request_count(".info") >= 1 + MAX_IN_FLIGHT)
         await command.end()
         released.set()
         await node.wait_proven()
-        assert world.asked(".info") == 1 + MAX_IN_FLIGHT < BUDGET_PER_REQUEST[FileKind.INFO]
+        assert world.request_count(".info") == 1 + MAX_IN_FLIGHT < BUDGET_PER_REQUEST[FileKind.INFO]
 
 
 async def test_zips_that_go_sum_lists_but_the_build_does_not_use_are_not_prefetched(world: World) -> None:
@@ -149,7 +149,7 @@ async def test_zips_that_go_sum_lists_but_the_build_does_not_use_are_not_prefetc
             assert await command.get(needed, kind) == 200
         await command.wait_prefetched(29)
         report = await command.end()
-        assert (report["modules"], report["ahead"]["vain_files"], world.asked(".zip")) == (1, 29, 1)
+        assert (report["modules"], report["ahead"]["vain_files"], world.request_count(".zip")) == (1, 29, 1)
 
 
 async def test_failed_prefetch_is_retried_when_go_requests_the_file(world: World) -> None:
@@ -158,7 +158,7 @@ async def test_failed_prefetch_is_retried_when_go_requests_the_file(world: World
     async with world.node() as node:
         command = await Command.begin(node, sums(world, [requested, prefetched]), [])
         assert await command.get(requested, "mod") == 200
-        await wait_until(lambda: world.asked(prefetched.path))
+        await wait_until(lambda: world.request_count(prefetched.path))
         assert await command.get(prefetched, "mod") == 200
 
 
@@ -188,7 +188,7 @@ async def test_private_module_is_not_prefetched(world: World) -> None:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "mod") == 200
         assert (await command.wait_prefetched(3))["files"] == 3
-        assert world.asked(modules[3].path) == 0
+        assert world.request_count(modules[3].path) == 0
 
 
 @pytest.mark.parametrize("mesh", [True, False])
@@ -205,7 +205,7 @@ async def test_nothing_is_prefetched_on_a_metered_connection(
         assert (await node.file(modules[1], "zip")).status_code == 200  # from a `go` command without a go.sum
         metered_check.answer(metered=True)
         await trio.testing.wait_all_tasks_blocked(0.2)
-        assert len(world.upstream.requests) == world.asked("/sumdb/") + 2
+        assert len(world.upstream.requests) == world.request_count("/sumdb/") + 2
 
 
 async def test_prefetching_waits_for_the_metered_check_but_requests_do_not(
@@ -216,10 +216,10 @@ async def test_prefetching_waits_for_the_metered_check_but_requests_do_not(
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
-        assert world.asked(".zip") == 1
+        assert world.request_count(".zip") == 1
         metered_check.answer(metered=False)
         await command.wait_prefetched(9)
-        assert world.asked(".zip") == 10
+        assert world.request_count(".zip") == 10
 
 
 def test_zip_of_a_stale_go_sum_entry_is_not_prefetched() -> None:

@@ -49,7 +49,7 @@ async def test_mod_download_prefetches_only_the_newest_version_of_each_path(worl
             await wait_requested(world, [f"{module.path}/@v/v1.0.0.{kind}" for module in modules])
             for module in modules:
                 await get(node, module, kind)
-    assert world.asked("/v0.9.0.") == 1
+    assert world.request_count("/v0.9.0.") == 1
 
 
 async def test_go_list_prefetches_no_zips(world: World) -> None:
@@ -60,7 +60,7 @@ async def test_go_list_prefetches_no_zips(world: World) -> None:
             await get(node, module, "mod", "info")
         await get(node, world.publish(), "zip")  # from another command
         await node.wait_proven()
-    assert world.asked(".zip") == 1
+    assert world.request_count(".zip") == 1
 
 
 async def test_requirements_of_an_unpruned_module_are_prefetched(world: World) -> None:
@@ -79,7 +79,7 @@ async def test_requirements_of_an_unpruned_module_are_prefetched(world: World) -
         await get(node, old, "mod")
         await wait_requested(world, [f"{below.path}/@v/v1.0.0.mod", f"{far.path}/@v/v1.0.0.mod"])
         await node.wait_proven()
-    assert world.asked(other.path) == 0
+    assert world.request_count(other.path) == 0
 
 
 async def test_go_mod_with_a_huge_number_of_requirements_causes_few_prefetches(world: World) -> None:
@@ -99,4 +99,4 @@ async def test_go_mod_with_a_huge_number_of_requirements_causes_few_prefetches(w
         len([path for path in world.upstream.requests if path.startswith("/e.org/")])
         <= 3 * BUDGET_PER_REQUEST[FileKind.MOD] + 1
     )
-    assert world.asked(f"{huge.path}/") == world.asked(f"{wide.path}/") == 1
+    assert world.request_count(f"{huge.path}/") == world.request_count(f"{wide.path}/") == 1

@@ -87,7 +87,7 @@ async def test_a_failed_go_get_lists_only_its_target(world: World, status: int, 
     async with world.node(sumdb="off") as node:
         done = await go(node, project(world, []), f"get {target}", check=False)
         assert done.returncode == 1
-        assert world.asked("example.org/@v/"), "go did not probe the prefixes"
+        assert world.request_count("example.org/@v/"), "go did not probe the prefixes"
         assert await failed(node) == [listed]
 
 
@@ -118,7 +118,7 @@ async def test_probes_are_not_listed_when_go_finds_the_module_in_its_own_cache(w
     async with world.node(sumdb="off", module_cache=f"{directory}-cache") as node:
         await go(node, directory, f"mod download {PARENT}", GOPROXY=world.upstream.url)
         await go(node, directory, f"get {PARENT.path}{package}@{PARENT.version}")
-        assert world.asked("example.org/@v/"), "go did not probe the prefixes"
+        assert world.request_count("example.org/@v/"), "go did not probe the prefixes"
         assert await failed(node) == []
 
 

@@ -16,7 +16,7 @@ from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.proxy.fetch.limits import SearchLimits
 from tests.polling import wait_until
 from tests.proxy.fetch.test_version_cooldown import LATEST, LIST, listed, publish, run_go, widget
-from tests.world import WIDGET, World, open_cluster, wait_met, wait_offered, zip_h1
+from tests.world import WIDGET, World, open_cluster, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -61,7 +61,7 @@ async def test_a_cached_zip_is_refused_until_the_rule_is_removed(world: World) -
         assert [item["version"] for item in located["denied"]] == [WIDGET.version]
         configure(world, "").unlink()
         assert (await node.get(ZIP)).content == world.zips[WIDGET]
-        assert world.asked(".zip") == 1
+        assert world.request_count(".zip") == 1
 
 
 async def test_a_malformed_change_keeps_the_previous_rules_and_is_reported_once(world: World) -> None:
@@ -74,7 +74,7 @@ async def test_a_malformed_change_keeps_the_previous_rules_and_is_reported_once(
         assert ["rule 1" in entry["error"] for entry in logs if "rules" in entry["event"]] == [True]
         attention = (await node.status())["verdict"]["attention"]
         assert any("rule 1" in item["text"] for item in attention)
-        assert world.asked(".zip") == 0
+        assert world.request_count(".zip") == 0
         configure(world, deny("v1.1"))
         assert (await node.get(ZIP)).status_code == 200
         assert (await node.status())["rules"] == {"deny": 1, "allow": 0, "problem": None}
@@ -141,7 +141,7 @@ async def test_a_denied_zip_is_not_offered_to_peers_or_taken_from_them(world: Wo
     async with open_cluster(world) as cluster:
         first = await cluster.start("first")
         second = await cluster.start("second", first, offline=True)
-        await wait_met(first, second)
+        await wait_until_connected(first, second)
         assert [(await first.file(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [200, 200]
         await wait_offered(second)
         assert (await second.get(ZIP)).status_code == 403
@@ -190,4 +190,4 @@ async def test_go_shows_the_reason_and_builds_around_denied_versions(world: Worl
         await go("mod", "tidy")  # The denied version is only in the module graph.
         assert await go("list", "./...") == "example.com/main\n"
         assert f"{WIDGET.path} v1.2.0" in (await go("list", "-m", "all")).splitlines()
-    assert world.asked("v1.2.0.zip") == 0
+    assert world.request_count("v1.2.0.zip") == 0

@@ -41,13 +41,13 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
         first, second = paths if go_sum_first else reversed(paths)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(request, first)
-            await wait_until(lambda: world.asked(WIDGET_PREFIX + "zip"))
+            await wait_until(lambda: world.request_count(WIDGET_PREFIX + "zip"))
             nursery.start_soon(request, second)
             await wait_until(lambda: len(searches) == 2)
             await trio.testing.wait_all_tasks_blocked()
             release.set()
     assert bodies == [world.zips[WIDGET]] * 2
-    assert world.asked(WIDGET_PREFIX + "zip") == 1
+    assert world.request_count(WIDGET_PREFIX + "zip") == 1
 
 
 @pytest.mark.parametrize("peer_first", [True, False])
@@ -72,9 +72,9 @@ async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(
     first, second = (Fetcher.get_for_peer, Fetcher.get) if peer_first else (Fetcher.get, Fetcher.get_for_peer)
     async with world.node(**world.meshed()), trio.open_nursery() as nursery:
         nursery.start_soon(request, first)
-        await wait_until(lambda: world.asked(WIDGET_PREFIX + "mod"))
+        await wait_until(lambda: world.request_count(WIDGET_PREFIX + "mod"))
         nursery.start_soon(request, second)
         await trio.testing.wait_all_tasks_blocked(0.05)
         release.set()
     assert bodies == [f"module {WIDGET.path}\n".encode()] * 2
-    assert world.asked(WIDGET_PREFIX + "mod") == 1
+    assert world.request_count(WIDGET_PREFIX + "mod") == 1

@@ -16,13 +16,13 @@ from p2pmods.cli.commands.alarms import format_alarm
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import WithdrawalReport
 from p2pmods.proxy.fetch.limits import PolicyLimits
-from p2pmods.proxy.fetch.upstream_block_check import PolicyCheck
+from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
 from p2pmods.testing import upstream_faults as faults
 from tests.node.api.test_go_sessions import go, project
 from tests.node.api.test_publishing import put
 from tests.polling import wait_until
 from tests.proxy.fetch.test_prefetch import sums
-from tests.world import WIDGET, noise, open_cluster, wait_met, wait_offered
+from tests.world import WIDGET, noise, open_cluster, wait_offered, wait_until_connected
 
 KINDS: Final = ("info", "mod", "zip")
 WIDGET_PREFIX: Final = f"{WIDGET.path}/@v/{WIDGET.version}."
@@ -56,7 +56,7 @@ async def two_nodes(lan, *modules, **settings):
     ann = await lan.start("ann", **settings)
     await download(ann, *modules)
     bob = await lan.start("bob", ann, **settings)
-    await wait_met(ann, bob)
+    await wait_until_connected(ann, bob)
     for module in modules or [WIDGET]:
         await wait_offered(bob, module)
     return ann, bob
@@ -94,7 +94,7 @@ async def test_malware_from_a_peer_is_refused_and_that_peer_withdraws_it_too(wor
         assert not list(node.node.store.modules.rglob("*.zip"))  # GOPROXY=file:// reads this directory
     await wait_until(lambda: ZIP not in ann.node.mesh.store_advertiser.offered())
     carl = await lan.start("carl", ann, upstream="off")
-    await wait_met(ann, carl)
+    await wait_until_connected(ann, carl)
     session = await open_session(world, carl, WIDGET)
     assert (await carl.get(f"/{session}/{WIDGET_PREFIX}zip")).status_code != 200
 
@@ -381,12 +381,12 @@ async def test_prefetching_renews_expired_verdicts(world):
 async def test_only_zips_are_probed_and_each_once(world, lan):
     modules = [world.publish(module) for module in OTHERS]
     _, bob = await two_nodes(lan, *modules)
-    before = world.asked(".zip")
+    before = world.request_count(".zip")
     async with trio.open_nursery() as nursery:
         for module in modules:
             nursery.start_soon(download, bob, module)
     await download(bob, *modules)
-    assert world.asked(".zip") == before
+    assert world.request_count(".zip") == before
     probed = [
         request.path for request in world.upstream.log if "range" in request.headers and request.method == "GET"
     ]
@@ -411,7 +411,7 @@ async def test_a_private_module_is_probed_only_at_a_corporate_proxy(world, is_co
     if is_corporate:
         world.internet.clear()
     async with world.node(private=WIDGET.path, no_proxy="") as node:
-        await node.node.fetcher._policy_check.refresh(ZIP)  # as for a zip that a teammate sends
+        await node.node.fetcher._block_check.refresh(ZIP)  # as for a zip that a teammate sends
     assert bool(world.upstream.probes) == is_corporate
 
 
@@ -475,7 +475,7 @@ async def test_a_false_report_withdraws_nothing(world, lan):
 async def test_a_flood_of_reports_causes_few_probes(world, lan, monkeypatch):
     ann, bob = await two_nodes(lan)
     rechecks, received = [], []
-    monkeypatch.setattr(PolicyCheck, "recheck", lambda _self, module: rechecks.append(module))
+    monkeypatch.setattr(UpstreamBlockCheck, "recheck", lambda _self, module: rechecks.append(module))
     monkeypatch.setattr(ann.node.fetcher.local_files, "has_usable", lambda key: received.append(key) or True)
     for _ in range(20):
         await bob.node.mesh.links.notify(ann.node_id, WithdrawalReport(WIDGET.path, WIDGET.version))

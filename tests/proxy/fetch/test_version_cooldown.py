@@ -99,7 +99,7 @@ async def test_info_time_is_used_until_a_tree_head_is_old_enough(world: World) -
     async with world.node(cooldown="7d") as node:
         for _ in range(2):
             assert await listed(node) == "v1.0.0"
-        assert world.asked("/v1.1.0.info") == 1
+        assert world.request_count("/v1.1.0.info") == 1
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ async def test_future_or_missing_time_counts_as_young(world: World, time: str | 
 def clock_ahead_by(days: float) -> faults.Fault:
     """Return a fault that makes the upstream's clock `days` days ahead of the local one."""
 
-    async def answer(exchange: faults.Exchange) -> None:
+    async def answer(exchange: faults.UpstreamExchange) -> None:
         date = format_datetime(datetime.now(UTC) + timedelta(days=days), usegmt=True)
         headers = {**exchange.response.headers, "Date": date}
         await faults.send(replace(exchange, response=replace(exchange.response, headers=headers)))
@@ -307,7 +307,7 @@ async def test_each_record_is_looked_up_once(world: World) -> None:
         async with world.node(cooldown="7d") as node:
             assert len((await listed(node)).split()) == 60
             assert await listed(node)
-    assert world.asked("/lookup/") == MAX_EARLIER_MINORS + 3
+    assert world.request_count("/lookup/") == MAX_EARLIER_MINORS + 3
 
 
 async def test_why_reports_when_a_hidden_version_appears_and_the_evidence_for_its_age(world: World) -> None:

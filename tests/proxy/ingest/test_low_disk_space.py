@@ -26,12 +26,12 @@ from tests.cli.runner import p2pmods_in_process
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_pieces import received
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, World, noise, open_cluster, wait_met, wait_offered, zip_h1
+from tests.world import WIDGET, Client, World, noise, open_cluster, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from p2pmods.testing.upstream_faults import Exchange
+    from p2pmods.testing.upstream_faults import UpstreamExchange
 
 ZIP = FileKey(WIDGET, FileKind.ZIP)
 WHOLE, IN_PIECES = 700_000, 3_000_000  # Source sizes of zips that need a temporary file.
@@ -185,7 +185,7 @@ async def test_no_temporary_file_stays_open_in_a_mesh(
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         bob = await cluster.start("bob", ann)
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         if source == "peer":
             await download(ann)
             await wait_offered(bob)
@@ -203,7 +203,7 @@ async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_after
     disk.low.add(world.directory / "bob")
     started, resume = trio.Event(), trio.Event()
 
-    async def wait_for_reader(exchange: Exchange) -> None:
+    async def wait_for_reader(exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(exchange.response.body[:-1])
         started.set()
@@ -214,7 +214,7 @@ async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_after
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         bob = await cluster.start("bob", ann)
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(bob.get, ZIP)
             await started.wait()

@@ -213,7 +213,7 @@ async def test_private_paths_are_never_sent_to_the_checksum_database(world: Worl
     async with world.node(**{setting: "example.org/acme", "no_proxy": "none"}) as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
         assert (await node.status())["held"]["unproven"] == 0
-    assert world.asked("lookup/example.org") == 0
+    assert world.request_count("lookup/example.org") == 0
 
 
 async def test_no_proxy_path_is_never_sent_to_a_proxy(world: World) -> None:
@@ -222,7 +222,7 @@ async def test_no_proxy_path_is_never_sent_to_a_proxy(world: World) -> None:
         assert (await node.file(WIDGET, "zip")).status_code == 404
         await node.get("/example.org/acme/widget/@v/list")
         await node.get("/example.org/acme/widget/@latest")
-    assert world.asked("/@v/") + world.asked("/@latest") == 0
+    assert world.request_count("/@v/") + world.request_count("/@latest") == 0
 
 
 async def test_toolchain_is_served_only_with_a_proof(world: World) -> None:

@@ -9,7 +9,7 @@ from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.sources.bucket.client import Bucket
 from tests.polling import wait_until
-from tests.world import WIDGET, open_cluster, wait_met
+from tests.world import WIDGET, open_cluster, wait_until_connected
 
 SECRET = ModuleVersion("git.corp.example/secret", "v1.0.0")
 LIBRARY = ModuleVersion("example.org/Library", "v1.0.0")
@@ -59,11 +59,11 @@ async def test_evidence_spreads_through_the_go_mod_files_of_verified_modules(wor
     async with world.node(module_cache=cache) as node:
         await wait_read(node)
         if evidence == "request":
-            assert world.asked("lookup/") == 0
+            assert world.request_count("lookup/") == 0
             await node.file(WIDGET, "mod")
         await wait_until(lambda: verified(node) == {WIDGET, LIBRARY, DEEP})
         await node.wait_proven()
-    assert world.asked("secret") == 0
+    assert world.request_count("secret") == 0
 
 
 @pytest.mark.limits(proofs=ProofLimits(poll_interval=3600))
@@ -93,18 +93,18 @@ async def test_an_unverified_go_mod_vouches_for_nothing(world, cache):
         await wait_until(lambda: verified(node) == {WIDGET})
         await node.file(DEEP, "mod")
         await wait_until(lambda: DEEP in verified(node))
-    assert world.asked("secret") == 0
+    assert world.request_count("secret") == 0
 
 
 async def test_a_peers_request_shows_that_a_path_is_public(world, cache):
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann", module_cache=cache)
         bob = await cluster.start("bob", ann, upstream="off")
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         await wait_read(ann)
         assert (await bob.file(WIDGET, "mod")).status_code == 200
         await wait_until(lambda: verified(ann) == {WIDGET, LIBRARY, DEEP})
-    assert world.asked("secret") == 0
+    assert world.request_count("secret") == 0
 
 
 async def test_a_bucket_for_private_modules_does_not_learn_unlisted_paths(world, cache, monkeypatch):

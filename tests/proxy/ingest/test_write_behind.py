@@ -83,7 +83,7 @@ async def test_slow_disk_delays_no_response_and_nothing_is_fetched_twice(
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
         gate.set()
         assert [file["name"] for file in (await node.why(WIDGET))["files"]] == ["info", "mod", "zip"]
-    assert world.asked("/@v/v1.0.0.") == 3
+    assert world.request_count("/@v/v1.0.0.") == 3
 
 
 async def test_files_are_served_when_the_commit_fails(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

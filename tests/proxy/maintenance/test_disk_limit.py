@@ -28,7 +28,7 @@ from p2pmods.store.store import Store
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
 from tests.store.samples import put_all
-from tests.world import limits_of, noise, open_cluster, wait_met, wait_offered
+from tests.world import limits_of, noise, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -395,7 +395,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
         status = (await client.status())["held"]
         assert not status["over"]
         assert (status["modules"], status["files"]) == (5, 12)
-    zip_requests, world.limits = world.asked(".zip"), original_limits
+    zip_requests, world.limits = world.request_count(".zip"), original_limits
     async with world.node(disk_limit=limit, delta_downloads=False) as client:
         for module in MODULES:
             response = await client.get(FileKey(module, FileKind.MOD))
@@ -404,7 +404,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
         for module, source in zip(reversed(MODULES), ["store"] * 2 + ["upstream"] * 3, strict=True):
             response = await client.get(zip_of(module))
             assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[module], source)
-        assert world.asked(".zip") == zip_requests + 3
+        assert world.request_count(".zip") == zip_requests + 3
 
 
 @pytest.mark.limits(
@@ -423,7 +423,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
     async with open_cluster(world) as cluster:
         bob = await cluster.start("bob")
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="")
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         for module in (private, last_copy, shared):
             for kind in FileKind:
                 assert (await ann.get(FileKey(module, kind))).status_code == 200
@@ -434,7 +434,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
         await cluster.stop(ann)
         world.limits = replace(world.limits, store=StoreLimits(in_use_duration=0.0))
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="", offline=True)
-        await wait_met(ann, bob)
+        await wait_until_connected(ann, bob)
         await wait_offered(ann, shared)
         peers = ann.node.mesh.lookups  # type: ignore[union-attr]
         queried: list[FileKey] = []

@@ -49,7 +49,7 @@ async def test_a_new_seed_restores_a_private_module_that_a_lost_seed_signed(worl
         assert (await seed.get("/corp.example/secret/@v/list")).text == "v1.0.0\n"
     async with node(world, "not-enabled", signers=[lost], bucket_private=False) as seed:
         assert (await seed.file(SECRET, "zip")).status_code == 404
-    assert not world.asked("lookup/corp.example")
+    assert not world.request_count("lookup/corp.example")
 
 
 @pytest.mark.parametrize("has_signers", [False, True])

@@ -25,7 +25,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from tests.polling import wait_until
 from tests.proxy.fetch.test_prefetch import sums
 from tests.sources.bucket.conftest import use_endpoint
-from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_met, zip_h1
+from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_until_connected, zip_h1
 
 ZIP, MOD, INFO = (FileKey(WIDGET, kind) for kind in (FileKind.ZIP, FileKind.MOD, FileKind.INFO))
 
@@ -208,7 +208,7 @@ async def test_a_lan_reads_one_copy_of_a_zip_from_the_bucket(world, s3):
     async with open_cluster(world) as cluster:
         first = await cluster.start("first", bucket="s3://modules")
         second = await cluster.start("second", first, bucket="s3://modules")
-        await wait_met(first, second)
+        await wait_until_connected(first, second)
         responses = await gather({client.node_id: partial(client.get, ZIP) for client in (first, second)})
     assert sorted(response.headers["P2pmods-Source"] for response in responses.values()) == ["bucket", "peer"]
     assert sum(path.endswith(".zip") for path in s3.requests) == 1
@@ -220,7 +220,7 @@ async def test_a_tampered_zip_under_a_lease_reaches_no_peer(world, s3):
     async with open_cluster(world) as cluster:
         first = await cluster.start("first", bucket="s3://modules")
         second = await cluster.start("second", first, bucket="s3://modules")
-        await wait_met(first, second)
+        await wait_until_connected(first, second)
         responses = await gather({client.node_id: partial(client.get, ZIP) for client in (first, second)})
     assert all(response.content == world.zips[WIDGET] for response in responses.values())
     assert sorted(response.headers["P2pmods-Source"] for response in responses.values()) == ["peer", "upstream"]

@@ -39,7 +39,7 @@ class Slow:
         self.requested = trio.Event()
         self.release = trio.Event()
 
-    async def __call__(self, exchange: faults.Exchange) -> None:
+    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         self.requested.set()
         await self.release.wait()
         await faults.send(exchange)
@@ -112,7 +112,7 @@ async def test_slow_request_is_logged_once(
 class Stalling(Slow):
     """A fault that sends the start of the body, and the rest once `release` is set."""
 
-    async def __call__(self, exchange: faults.Exchange) -> None:
+    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await trio.testing.wait_all_tasks_blocked()  # The client reads the head alone, and then waits for a batch.
         await exchange.stream.send_all(exchange.response.body[:10])
@@ -159,7 +159,7 @@ async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
     """The exception is a zip that would have to be downloaded again from the start."""
 
     class Zip(Stalling):
-        async def __call__(self, exchange: faults.Exchange) -> None:
+        async def __call__(self, exchange: faults.UpstreamExchange) -> None:
             ranges = {"Accept-Ranges": "bytes" if has_ranges else ""}
             response = replace(exchange.response, headers={**exchange.response.headers, **ranges})
             await super().__call__(replace(exchange, response=response))

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.relay import RelayJob
     from p2pmods.protocol.directory.claimant import OwnedLease, StreamFromFetcher
-    from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+    from p2pmods.protocol.directory.messages import ActiveDownload, Provider
     from p2pmods.protocol.transfer.messages import MetadataBody
     from p2pmods.proxy.alarms.raising import Alarms
     from p2pmods.proxy.fetch.limits import SearchLimits
@@ -117,7 +117,7 @@ class RelayFetcher:
         self._store.pinned.mark_expendable(key, h1)
         return result
 
-    async def _relay(self, mesh: Mesh, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
+    async def _relay(self, mesh: Mesh, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None:
         """Download a zip and stream it to the requesting peer. Raises PeerError, SourceError and StoreError."""
         if self._store.marks(key):  # The zip would be streamed before the store could refuse it.
             raise PeerError(mesh.node_id, "this node does not serve that version")

@@ -149,7 +149,7 @@ async def test_interrupted_zip_resumes_with_a_range_request(fake: FakeUpstream, 
 async def test_zip_that_changes_during_resumption_is_restarted(fake: FakeUpstream, client: ProxyClient) -> None:
     other = ZIP[:1000] + b"!" + ZIP[1000:]
 
-    async def truncate_and_change(exchange: faults.Exchange) -> None:
+    async def truncate_and_change(exchange: faults.UpstreamExchange) -> None:
         fake.files[f"/{ZIP_KEY.url_path}"] = other
         await faults.truncated(200_000)(exchange)
 
@@ -164,7 +164,7 @@ async def test_download_restarts_if_the_server_ignores_range(fake: FakeUpstream,
 
 
 async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeUpstream, client: ProxyClient) -> None:
-    async def wrong_range(exchange: faults.Exchange) -> None:
+    async def wrong_range(exchange: faults.UpstreamExchange) -> None:
         headers = {"Content-Range": f"bytes 5-{len(ZIP) - 1}/{len(ZIP)}"}
         await faults.send(with_response(exchange, faults.FakeResponse(206, ZIP[5:], headers)))
 
@@ -178,7 +178,7 @@ async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeU
 async def test_resumed_body_of_the_wrong_length_is_not_accepted(
     fake: FakeUpstream, client: ProxyClient, rest: bytes
 ) -> None:
-    async def wrong_length(exchange: faults.Exchange) -> None:
+    async def wrong_length(exchange: faults.UpstreamExchange) -> None:
         headers = {"Content-Range": f"bytes 200000-{len(ZIP) - 1}/{len(ZIP)}"}
         await faults.send(with_response(exchange, faults.FakeResponse(206, rest, headers)))
 
@@ -316,7 +316,7 @@ async def test_missing_response_times_out(fake: FakeUpstream, impatient_client: 
 
 
 def encoded(body: bytes, encoding: str = "gzip") -> faults.Fault:
-    async def fault(exchange: faults.Exchange) -> None:
+    async def fault(exchange: faults.UpstreamExchange) -> None:
         await faults.send(with_response(exchange, faults.FakeResponse(200, body, {"Content-Encoding": encoding})))
 
     return fault
@@ -351,7 +351,7 @@ async def test_invalid_truncated_oversized_or_unknown_encoding_is_rejected(
 async def test_non_http_response_is_reported_as_unavailable(
     fake: FakeUpstream, client: ProxyClient, garbage: bytes
 ) -> None:
-    async def not_http(exchange: faults.Exchange) -> None:
+    async def not_http(exchange: faults.UpstreamExchange) -> None:
         await exchange.stream.send_all(garbage)
         await exchange.stream.aclose()
 
@@ -359,7 +359,7 @@ async def test_non_http_response_is_reported_as_unavailable(
     assert isinstance(await failure(fake, client, MOD), Unavailable)
 
 
-def with_response(exchange: faults.Exchange, response: faults.FakeResponse) -> faults.Exchange:
+def with_response(exchange: faults.UpstreamExchange, response: faults.FakeResponse) -> faults.UpstreamExchange:
     return replace(exchange, response=response)
 
 

@@ -26,7 +26,7 @@ async def download(fake: FakeUpstream) -> bytes:
         client.close()
 
 
-async def whole_file_as_range(exchange: faults.Exchange) -> None:
+async def whole_file_as_range(exchange: faults.UpstreamExchange) -> None:
     await faults.send(replace(exchange, response=replace(exchange.response, body=ZIP)))
 
 

@@ -64,7 +64,7 @@ class Login:
     def __init__(self, expected: str) -> None:
         self.expected = expected
 
-    async def __call__(self, exchange: faults.Exchange) -> None:
+    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         if exchange.request.headers.get("authorization") == self.expected:
             await faults.send(exchange)
         else:
