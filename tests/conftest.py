@@ -42,7 +42,7 @@ SIMULATED: Final = (
 QUICK: Final = ("config", "go", "protocol", "test_architecture.py", "test_docs.py")
 # The directories whose tests run several nodes or processes each. They are `slow`, except for the MAIN_PATHS.
 SLOW: Final = (
-    *("builds/buildcache", "builds/replication", "cli/commands", "cli/modules", "mesh", "mesh/team", "mesh/transfer"),
+    *("builds/buildcache", "builds/replication", "cli/modules", "mesh", "mesh/team", "mesh/transfer"),
     *("simulations/lab", "simulations/parity", "simulations/virtual"),
 )
 MAIN_PATHS: Final = ("test_check.py", "test_document_sync.py", "test_init.py", "test_team.py", "test_two_nodes.py")
@@ -194,7 +194,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
-        is_slow = parts[-1] in SIMULATED or ("/".join(parts[:-1]) in SLOW and parts[-1] not in MAIN_PATHS)
+        is_in_slow_folder = "/".join(parts[:-1]) in SLOW or parts[:2] == ("cli", "commands")
+        is_slow = parts[-1] in SIMULATED or (is_in_slow_folder and parts[-1] not in MAIN_PATHS)
         if is_slow and not any(map(item.get_closest_marker, ("live", "onefile", "wine"))):
             item.add_marker(pytest.mark.slow)
     if config.args_source != pytest.Config.ArgsSource.ARGS and "slow" not in config.option.markexpr:

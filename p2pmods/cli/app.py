@@ -113,8 +113,8 @@ def init(
       p2pmods init office
       p2pmods init office --private git.corp.example --yes
     """
-    from p2pmods.cli.commands.init import init
-    from p2pmods.cli.init_plan import Request
+    from p2pmods.cli.commands.machine.init import init
+    from p2pmods.cli.commands.machine.init_plan import Request
 
     request = Request(flags, name=team, private=patterns, public=public, build_cache=build_cache)
     init(request, skip_confirmation=assume_yes)
@@ -136,8 +136,8 @@ def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool |
       p2pmods join office:vxxi4kabhqzg...
       p2pmods join office:vxxi4kabhqzg... --build-cache --yes
     """
-    from p2pmods.cli.commands.init import init
-    from p2pmods.cli.init_plan import Request
+    from p2pmods.cli.commands.machine.init import init
+    from p2pmods.cli.commands.machine.init_plan import Request
 
     init(Request(flags, invite=" ".join(words), public=public, build_cache=build_cache), skip_confirmation=assume_yes)
 
@@ -180,7 +180,7 @@ def run(flags: Flags, command: tuple[str, ...], fresh: bool) -> int:
       p2pmods run -- make test
       p2pmods run --fresh -- go mod download
     """
-    from p2pmods.cli.commands.run import run
+    from p2pmods.cli.commands.building.run import run
 
     return run(flags, list(command), fresh=fresh)
 
@@ -200,7 +200,7 @@ def check(directory: Path, data: Path | None, as_json: bool) -> int:
       p2pmods check
       p2pmods check ~/src/api
     """
-    from p2pmods.cli.commands.check import check
+    from p2pmods.cli.commands.building.check import check
 
     return check(directory, data, as_json=as_json)
 
@@ -224,7 +224,7 @@ def get(flags: Flags, targets: tuple[str, ...], build: bool, as_json: bool) -> i
       p2pmods get golang.org/x/text@v0.3.0  # a module and its dependencies
       p2pmods get . --build                 # also teammates' compiled packages
     """
-    from p2pmods.cli.commands.get import get
+    from p2pmods.cli.commands.building.get import get
 
     return get(flags, list(targets), build=build, as_json=as_json)
 
@@ -244,7 +244,7 @@ def export(flags: Flags, directory: Path, targets: tuple[str, ...]) -> int:
       p2pmods export /media/usb
       p2pmods export /media/usb ~/src/api ~/src/web
     """
-    from p2pmods.cli.commands.export import export
+    from p2pmods.cli.commands.sharing.export import export
 
     return export(flags, directory, list(targets))
 
@@ -270,7 +270,7 @@ def import_(flags: Flags, source: str, trust_private: bool) -> int:
       p2pmods import /media/usb
       p2pmods import s3://athens --trust-private
     """
-    from p2pmods.cli.commands.import_ import import_modules
+    from p2pmods.cli.commands.sharing.import_ import import_modules
 
     return import_modules(flags, source, trusts_private=trust_private)
 
@@ -305,7 +305,7 @@ def share(flags: Flags, wanted: tuple[str, ...], systems: str, address: str | No
       p2pmods share
       p2pmods share --get . --get go1.26  # prefetch a project and Go itself
     """
-    from p2pmods.cli.commands.share import share
+    from p2pmods.cli.commands.sharing.share import share
 
     return share(flags, list(wanted), systems, address)
 
@@ -333,7 +333,7 @@ def publish(flags: Flags, version: str | None, directory: Path, is_public: bool,
       p2pmods publish v1.2.3
       p2pmods publish v1.2.3 ~/src/lib
     """
-    from p2pmods.cli.commands import publish as publish_command
+    from p2pmods.cli.commands.sharing import publish as publish_command
 
     if token:
         publish_command.show_token(flags)
@@ -355,7 +355,7 @@ def pause(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods pause
     """
-    from p2pmods.cli.commands.peers_offered_pause import pause
+    from p2pmods.cli.commands.sharing.peers_offered_pause import pause
 
     pause(data, paused=True, as_json=as_json)
 
@@ -371,7 +371,7 @@ def resume(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods resume
     """
-    from p2pmods.cli.commands.peers_offered_pause import pause
+    from p2pmods.cli.commands.sharing.peers_offered_pause import pause
 
     pause(data, paused=False, as_json=as_json)
 
@@ -391,7 +391,7 @@ def status(verbose: bool, data: Path | None, as_json: bool) -> None:
       p2pmods status --verbose
       p2pmods status --json
     """
-    from p2pmods.cli.commands.status import status
+    from p2pmods.cli.commands.health.status import status
 
     status(data, as_json=as_json, verbose=verbose)
 
@@ -409,7 +409,7 @@ def open_(data: Path | None, show: bool) -> None:
       p2pmods open
       p2pmods open --print
     """
-    from p2pmods.cli.commands.open_dashboard import open_dashboard
+    from p2pmods.cli.commands.health.open_dashboard import open_dashboard
 
     open_dashboard(data, show=show)
 
@@ -426,7 +426,7 @@ def peers(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods peers
     """
-    from p2pmods.cli.commands.peers_offered_pause import peers
+    from p2pmods.cli.commands.sharing.peers_offered_pause import peers
 
     peers(data, as_json=as_json)
 
@@ -443,7 +443,7 @@ def offered(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods offered
     """
-    from p2pmods.cli.commands.peers_offered_pause import offered
+    from p2pmods.cli.commands.sharing.peers_offered_pause import offered
 
     offered(data, as_json=as_json)
 
@@ -464,7 +464,7 @@ def why(module: str, data: Path | None, as_json: bool) -> None:
       p2pmods why cobra     # search the cache
       p2pmods why net/http  # see who compiled a package
     """
-    from p2pmods.cli.commands.why import why
+    from p2pmods.cli.commands.cache.why import why
 
     why(module, data, as_json=as_json)
 
@@ -481,7 +481,7 @@ def doctor(data: Path | None, as_json: bool) -> int:
     Examples:
       p2pmods doctor
     """
-    from p2pmods.cli.commands.doctor import doctor
+    from p2pmods.cli.commands.health.doctor import doctor
 
     return doctor(data, as_json=as_json)
 
@@ -499,7 +499,7 @@ def clean(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods clean
     """
-    from p2pmods.cli.commands.clean import clean
+    from p2pmods.cli.commands.cache.clean import clean
 
     clean(data, as_json=as_json)
 
@@ -519,7 +519,7 @@ def verify(modules: tuple[str, ...], everything: bool, data: Path | None, as_jso
       p2pmods verify golang.org/x/text@v0.3.0
       p2pmods verify --all
     """
-    from p2pmods.cli.commands.verify_rm import verify
+    from p2pmods.cli.commands.cache.verify_rm import verify
 
     return verify(list(modules), data, everything=everything, as_json=as_json)
 
@@ -537,7 +537,7 @@ def rm(modules: tuple[str, ...], data: Path | None, as_json: bool) -> int:
     Examples:
       p2pmods rm example.com/lib@v1.2.3
     """
-    from p2pmods.cli.commands.verify_rm import remove
+    from p2pmods.cli.commands.cache.verify_rm import remove
 
     return remove(list(modules), data, as_json=as_json)
 
@@ -557,7 +557,7 @@ def hash_(file: Path, module: str | None, data: Path | None, as_json: bool) -> N
       p2pmods hash v1.2.3.zip
       p2pmods hash v1.2.3.zip example.com/lib@v1.2.3
     """
-    from p2pmods.cli.commands.hash import hash_zip
+    from p2pmods.cli.commands.cache.hash import hash_zip
 
     hash_zip(file, module, as_json=as_json)
 
@@ -579,7 +579,7 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
       p2pmods setup --print  # preview the change
       p2pmods setup --undo   # restore your previous GOPROXY
     """
-    from p2pmods.cli.commands import setup as setup_command
+    from p2pmods.cli.commands.machine import setup as setup_command
 
     if undo and (strict or show):
         raise UsageError(f"--undo cannot be combined with --strict or --print\nhint: run `{suggest('setup --undo')}`")
@@ -604,7 +604,7 @@ def off(data: Path | None) -> None:
     Examples:
       p2pmods off
     """
-    from p2pmods.cli.commands.on_off import off
+    from p2pmods.cli.commands.machine.on_off import off
 
     off(data)
 
@@ -619,7 +619,7 @@ def on(data: Path | None) -> None:
     Examples:
       p2pmods on
     """
-    from p2pmods.cli.commands.on_off import on
+    from p2pmods.cli.commands.machine.on_off import on
 
     on(data)
 
@@ -635,7 +635,7 @@ def start(data: Path | None) -> None:
     Examples:
       p2pmods start
     """
-    from p2pmods.cli.commands.service import start
+    from p2pmods.cli.commands.lifecycle.service import start
 
     start(data)
 
@@ -651,7 +651,7 @@ def stop(data: Path | None) -> None:
     Examples:
       p2pmods stop
     """
-    from p2pmods.cli.commands.service import stop
+    from p2pmods.cli.commands.lifecycle.service import stop
 
     stop(data)
 
@@ -666,7 +666,7 @@ def restart(data: Path | None) -> None:
     Examples:
       p2pmods restart
     """
-    from p2pmods.cli.commands.service import restart
+    from p2pmods.cli.commands.lifecycle.service import restart
 
     restart(data)
 
@@ -693,7 +693,7 @@ def logs(data: Path | None, follow: bool, lines: int) -> int:
       p2pmods logs
       p2pmods logs -n 200 --follow
     """
-    from p2pmods.cli.commands.logs import show
+    from p2pmods.cli.commands.lifecycle.logs import show
 
     return show(data, lines=lines, follow=follow)
 
@@ -710,7 +710,7 @@ def uninstall(data: Path | None, assume_yes: bool) -> int:
     Examples:
       p2pmods uninstall
     """
-    from p2pmods.cli.commands.uninstall import uninstall
+    from p2pmods.cli.commands.machine.uninstall import uninstall
 
     return uninstall(data, skip_confirmation=assume_yes)
 
@@ -725,7 +725,7 @@ def demo() -> int:
     Examples:
       p2pmods demo
     """
-    from p2pmods.cli.commands.demo import demo
+    from p2pmods.cli.commands.lifecycle.demo import demo
 
     return demo()
 

@@ -52,7 +52,7 @@ def swarm_create(name: str, private: str | None, data: Path | None) -> None:
       p2pmods swarm create office
       p2pmods swarm create office --private git.corp.example
     """
-    from p2pmods.cli.commands.swarm import create
+    from p2pmods.cli.commands.teams.swarm import create
 
     create(name, data, private)
 
@@ -71,7 +71,7 @@ def swarm_join(line: tuple[str, ...], data: Path | None) -> None:
       p2pmods swarm join office:vxxi4kabhqzg...
       p2pmods swarm join public
     """
-    from p2pmods.cli.commands.swarm import join
+    from p2pmods.cli.commands.teams.swarm import join
 
     join(" ".join(line), data)
 
@@ -88,7 +88,7 @@ def swarm_invite(name: str, data: Path | None) -> None:
     Examples:
       p2pmods swarm invite office
     """
-    from p2pmods.cli.commands.swarm import invite
+    from p2pmods.cli.commands.teams.swarm import invite
 
     invite(name, data)
 
@@ -114,7 +114,7 @@ def swarm_rotate(name: str, without: tuple[str, ...], online_only: bool, data: P
       p2pmods swarm rotate office --without fpqapaj7  # revoke a machine
       p2pmods swarm rotate office                     # revoke old invites
     """
-    from p2pmods.cli.commands.swarm import rotate
+    from p2pmods.cli.commands.teams.swarm import rotate
 
     rotate(name, data, without, online_only=online_only)
 
@@ -130,7 +130,7 @@ def swarm_list(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods swarm list
     """
-    from p2pmods.cli.commands.swarm import show
+    from p2pmods.cli.commands.teams.swarm import show
 
     show(data, as_json=as_json)
 
@@ -148,7 +148,7 @@ def swarm_leave(name: str, data: Path | None) -> None:
       p2pmods swarm leave office
       p2pmods swarm leave public
     """
-    from p2pmods.cli.commands.swarm import leave
+    from p2pmods.cli.commands.teams.swarm import leave
 
     leave(name, data)
 
@@ -194,7 +194,7 @@ def token_create(name: str, is_private: bool, file: Path | None, data: Path | No
       p2pmods token create ci
       p2pmods token create alice --private
     """
-    from p2pmods.cli.commands.token import create
+    from p2pmods.cli.commands.sharing.token import create
 
     create(name, data, file, is_private=is_private, as_json=as_json)
 
@@ -211,7 +211,7 @@ def token_list(file: Path | None, data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods token list
     """
-    from p2pmods.cli.commands.token import show
+    from p2pmods.cli.commands.sharing.token import show
 
     show(data, file, as_json=as_json)
 
@@ -229,7 +229,7 @@ def token_revoke(name: str, file: Path | None, data: Path | None, as_json: bool)
     Examples:
       p2pmods token revoke ci
     """
-    from p2pmods.cli.commands.token import revoke
+    from p2pmods.cli.commands.sharing.token import revoke
 
     revoke(name, data, file, as_json=as_json)
 
@@ -273,7 +273,7 @@ def build_cache_on(trimpath: bool | None, assume_yes: bool, data: Path | None) -
       p2pmods build-cache on
       p2pmods build-cache on --trimpath --yes
     """
-    from p2pmods.cli.commands.build_cache import on
+    from p2pmods.cli.commands.teams.build_cache import on
 
     on(data, trimpath=trimpath, skip_confirmation=assume_yes)
 
@@ -288,7 +288,7 @@ def build_cache_off(data: Path | None) -> None:
     Examples:
       p2pmods build-cache off
     """
-    from p2pmods.cli.commands.build_cache import off
+    from p2pmods.cli.commands.teams.build_cache import off
 
     off(data)
 
@@ -304,7 +304,7 @@ def build_cache_status(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods build-cache status
     """
-    from p2pmods.cli.commands.build_cache import status
+    from p2pmods.cli.commands.teams.build_cache import status
 
     status(data, as_json=as_json)
 
@@ -324,7 +324,7 @@ def projects(ctx: click.Context, data: Path | None, as_json: bool) -> None:
       p2pmods projects
       p2pmods projects add ~/src/api
     """
-    from p2pmods.cli.commands.projects import show
+    from p2pmods.cli.commands.building.projects import show
 
     if ctx.invoked_subcommand is None:
         show(data, as_json=as_json)
@@ -344,7 +344,7 @@ def projects_add(directory: Path, is_local: bool, data: Path | None) -> None:
       p2pmods projects add
       p2pmods projects add ~/src/prototype --local
     """
-    from p2pmods.cli.commands.projects import add
+    from p2pmods.cli.commands.building.projects import add
 
     add(directory, data, is_local=is_local)
 
@@ -361,7 +361,7 @@ def projects_remove(directory: Path, data: Path | None) -> None:
     Examples:
       p2pmods projects remove ~/src/old
     """
-    from p2pmods.cli.commands.projects import remove
+    from p2pmods.cli.commands.building.projects import remove
 
     remove(directory, data)
 
@@ -380,7 +380,7 @@ def alarms(ctx: click.Context, data: Path | None, as_json: bool) -> None:
       p2pmods alarms
       p2pmods alarms show ID
     """
-    from p2pmods.cli.commands.alarms import list_alarms
+    from p2pmods.cli.commands.health.alarms import list_alarms
 
     if ctx.invoked_subcommand is None:
         list_alarms(data, as_json=as_json)
@@ -401,7 +401,7 @@ def show_alarm(alarm: str, data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods alarms show 3f9a1c07
     """
-    from p2pmods.cli.commands.alarms import show_alarm
+    from p2pmods.cli.commands.health.alarms import show_alarm
 
     show_alarm(alarm, data, as_json=as_json)
 
@@ -421,7 +421,7 @@ def clear_alarms(names: tuple[str, ...], everything: bool, data: Path | None, as
       p2pmods alarms clear 3f9a1c07
       p2pmods alarms clear --all
     """
-    from p2pmods.cli.commands.alarms import clear
+    from p2pmods.cli.commands.health.alarms import clear
 
     return clear(list(names), data, everything=everything, as_json=as_json)
 
@@ -446,7 +446,7 @@ def unfreeze_alarms(trust: str, assume_yes: bool, data: Path | None) -> None:
       p2pmods alarms unfreeze
       p2pmods alarms unfreeze --trust conflicting
     """
-    from p2pmods.cli.commands.unfreeze import unfreeze
+    from p2pmods.cli.commands.health.unfreeze import unfreeze
 
     unfreeze(data, trusts_local=trust == "local", skip_confirmation=assume_yes)
 
@@ -467,7 +467,7 @@ def config(flags: Flags, as_json: bool) -> None:
     """
     ctx = click.get_current_context()
     if ctx.invoked_subcommand is None:
-        from p2pmods.cli.commands.config import show
+        from p2pmods.cli.commands.machine.config import show
 
         show(flags, as_json=as_json)
     elif as_json or any(value is not None for key, value in flags.items() if key != "data"):
@@ -495,7 +495,7 @@ def config_set(key: str, value: str, data: Path | None) -> None:
       p2pmods config set cooldown 7d
       p2pmods config set peers 10.1.2.3,10.1.2.4
     """
-    from p2pmods.cli.commands.config_set import change_setting
+    from p2pmods.cli.commands.machine.config_set import change_setting
 
     change_setting(key, value, data)
 
@@ -511,7 +511,7 @@ def config_unset(key: str, data: Path | None) -> None:
     Examples:
       p2pmods config unset cooldown
     """
-    from p2pmods.cli.commands.config_set import change_setting
+    from p2pmods.cli.commands.machine.config_set import change_setting
 
     change_setting(key, None, data)
 
@@ -544,7 +544,7 @@ def service_install(flags: Flags) -> None:
       p2pmods service install
       p2pmods service install --peer 10.1.2.3
     """
-    from p2pmods.cli.commands.service import install
+    from p2pmods.cli.commands.lifecycle.service import install
 
     install(flags)
 
@@ -558,7 +558,7 @@ def service_start() -> None:
     Examples:
       p2pmods service start
     """
-    from p2pmods.cli.commands.service import start_quietly
+    from p2pmods.cli.commands.lifecycle.service import start_quietly
 
     start_quietly()
 
@@ -572,7 +572,7 @@ def service_remove() -> None:
     Examples:
       p2pmods service remove
     """
-    from p2pmods.cli.commands.service import remove
+    from p2pmods.cli.commands.lifecycle.service import remove
 
     remove()
 
@@ -587,7 +587,7 @@ def service_status(as_json: bool) -> int:
     Examples:
       p2pmods service status
     """
-    from p2pmods.cli.commands.service import status
+    from p2pmods.cli.commands.lifecycle.service import status
 
     return status(as_json=as_json)
 
@@ -601,6 +601,6 @@ def service_run() -> int:
     Examples:
       p2pmods service run
     """
-    from p2pmods.cli.commands.service import run
+    from p2pmods.cli.commands.lifecycle.service import run
 
     return run()

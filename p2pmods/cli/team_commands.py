@@ -60,9 +60,9 @@ def team_create(
       p2pmods team create office
       p2pmods team create office --private git.corp.example --yes
     """
-    from p2pmods.cli.commands.init import init
-    from p2pmods.cli.init_plan import Request
-    from p2pmods.cli.team_plan import new_recovery_code
+    from p2pmods.cli.commands.machine.init import init
+    from p2pmods.cli.commands.machine.init_plan import Request
+    from p2pmods.cli.commands.teams.team_plan import new_recovery_code
 
     request = Request(
         flags, team_name, patterns, public=public, build_cache=build_cache, recovery_code=new_recovery_code()
@@ -89,7 +89,7 @@ def team_setup(flags: Flags, public: bool | None, team_name: str | None, assume_
       p2pmods team setup
       p2pmods team setup --no-public --yes
     """
-    from p2pmods.cli.commands.init import repeat_for_team
+    from p2pmods.cli.commands.machine.init import repeat_for_team
 
     repeat_for_team(flags, team_name, public=public, skip_confirmation=assume_yes)
 
@@ -121,7 +121,7 @@ def team_invite(
       p2pmods team invite --expires 12h
       p2pmods team invite --ci github --address seed.corp.example
     """
-    from p2pmods.cli.commands.team import invite
+    from p2pmods.cli.commands.teams.team import invite
 
     invite(name, data, expires, ci, hosts, revoke=revoke)
 
@@ -139,7 +139,7 @@ def team_list(name: str | None, data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods team list
     """
-    from p2pmods.cli.commands.team import show
+    from p2pmods.cli.commands.teams.team import show
 
     show(name, data, as_json=as_json)
 
@@ -159,7 +159,7 @@ def team_remove(member: str, name: str | None, assume_yes: bool, data: Path | No
     Examples:
       p2pmods team remove bobs-laptop
     """
-    from p2pmods.cli.commands.team_membership import remove
+    from p2pmods.cli.commands.teams.team_membership import remove
 
     remove(member, name, data, skip_confirmation=assume_yes)
 
@@ -178,7 +178,7 @@ def team_approve(members: tuple[str, ...], name: str | None, assume_yes: bool, d
     Examples:
       p2pmods team approve dans-laptop
     """
-    from p2pmods.cli.commands.team_membership import approve
+    from p2pmods.cli.commands.teams.team_membership import approve
 
     approve(members, name, data, skip_confirmation=assume_yes)
 
@@ -196,7 +196,7 @@ def team_leave(name: str | None, assume_yes: bool, data: Path | None) -> None:
     Examples:
       p2pmods team leave
     """
-    from p2pmods.cli.commands.team_leave import leave
+    from p2pmods.cli.commands.teams.team_leave import leave
 
     leave(name, data, skip_confirmation=assume_yes)
 
@@ -228,7 +228,7 @@ def admin_add(member: str, name: str | None, data: Path | None) -> None:
     Examples:
       p2pmods team admin add alices-laptop
     """
-    from p2pmods.cli.commands.team_membership import set_admin
+    from p2pmods.cli.commands.teams.team_membership import set_admin
 
     set_admin(member, name, data, is_admin=True)
 
@@ -246,7 +246,7 @@ def admin_remove(member: str, name: str | None, data: Path | None) -> None:
     Examples:
       p2pmods team admin remove bobs-laptop
     """
-    from p2pmods.cli.commands.team_membership import set_admin
+    from p2pmods.cli.commands.teams.team_membership import set_admin
 
     set_admin(member, name, data, is_admin=False)
 
@@ -265,7 +265,7 @@ def policy(ctx: click.Context, name: str | None, data: Path | None) -> None:
       p2pmods team policy
       p2pmods team policy set policy.toml
     """
-    from p2pmods.cli.commands.team_policy import show
+    from p2pmods.cli.commands.teams.team_policy import show
 
     if ctx.invoked_subcommand is None:
         show(name, data)
@@ -286,7 +286,7 @@ def policy_set(file: Path, name: str | None, assume_yes: bool, data: Path | None
     Examples:
       p2pmods team policy set policy.toml
     """
-    from p2pmods.cli.commands.team_policy import replace_policy
+    from p2pmods.cli.commands.teams.team_policy import replace_policy
 
     replace_policy(file, name, data, skip_confirmation=assume_yes)
 
@@ -304,6 +304,6 @@ def policy_accept(name: str | None, assume_yes: bool, data: Path | None) -> None
     Examples:
       p2pmods team policy accept
     """
-    from p2pmods.cli.commands.team_policy import accept
+    from p2pmods.cli.commands.teams.team_policy import accept
 
     accept(name, data, skip_confirmation=assume_yes)

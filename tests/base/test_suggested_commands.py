@@ -23,7 +23,7 @@ EXEMPT_FILES = {
     "cli/command_groups.py": "help text",
     "cli/team_commands.py": "help text",
     "config/settings.py": "the settings reference, and commands for other machines",
-    "cli/commands/export.py": "for another machine",
+    "cli/commands/sharing/export.py": "for another machine",
 }
 PROSE = (
     "p2pmods swarm join",  # typed on other machines

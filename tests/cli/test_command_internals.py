@@ -25,9 +25,9 @@ from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_fil
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command
 from p2pmods.cli.client.port_holder import describe_process_on
-from p2pmods.cli.commands.run import _project
+from p2pmods.cli.commands.building.run import _project
+from p2pmods.cli.commands.building.run_child import NoSuchProgram, NotExecutable, execute, find_program
 from p2pmods.cli.modules.get_plan import Query, plan_targets
-from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
 from p2pmods.config.data_directory import NODE_FILE
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.project import find_go_files, read_sums

@@ -92,7 +92,7 @@ def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(g
 
 def test_the_service_follows_each_change_of_strict_mode(go: Go, monkeypatch: pytest.MonkeyPatch) -> None:
     modes = list[bool]()
-    for command in ("setup", "swarm"):
+    for command in ("machine.setup", "teams.swarm"):
         follow = f"p2pmods.cli.commands.{command}.follow_strict_mode"
         monkeypatch.setattr(follow, lambda data: modes.append(goprivate.is_strict(data, os.environ)))
     go.join_as_init_does(OFFICE)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.system.accounts import own_account
-from p2pmods.cli.commands import init
+from p2pmods.cli.commands.machine import init
 from p2pmods.cli.service import lifecycle, lingering
 from p2pmods.cli.service.managers import Background, Systemd
 from p2pmods.cli.service.settings import ServiceSettings, saved_settings, write_settings

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from tests.cli.commands.test_setup import go_env
+from tests.cli.commands.machine.test_setup import go_env
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 

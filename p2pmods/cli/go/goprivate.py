@@ -6,8 +6,8 @@ import sys
 from typing import TYPE_CHECKING
 
 from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.cli.commands.teams.team_plan import current_teams
 from p2pmods.cli.go.editor import Stage, saved_settings
-from p2pmods.cli.team_plan import current_teams
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import read_setup_record

@@ -5,5 +5,5 @@ or Task Scheduler, or starts a background process where there is none. `settings
 that the service runs with, `environment.py` chooses those variables, `node_process.py` applies them, and
 `log_file.py` keeps the node's output. `restarter.py` restarts a crashed node. `activation.py` tells commands about
 socket activation, and `systemd_unit_lookup.py` finds the systemd unit that runs a given process. `lingering.py` keeps
-systemd running after a logout. The commands themselves are in `cli/commands/service.py`.
+systemd running after a logout. The commands themselves are in `cli/commands/lifecycle/service.py`.
 """

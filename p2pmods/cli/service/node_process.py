@@ -56,7 +56,7 @@ def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_
             if service_file is not None:
                 flags = enter_service(service_file)
             with fast_imports():
-                from p2pmods.cli.commands.up import up
+                from p2pmods.cli.commands.lifecycle.up import up
 
             status = up(flags, with_parent=with_parent, is_service=is_service, inherited=inherited, on_ready=on_ready)
         except Exception as error:

@@ -12,7 +12,7 @@ import pytest
 from p2pmods.base.system import macos
 from p2pmods.cli.service.managers import service_manager
 from p2pmods.node.control.health import find_problems
-from tests.cli.commands.test_doctor import make_report
+from tests.cli.commands.health.test_doctor import make_report
 from tests.mesh.discovery.test_mdns import announced, loopback_addresses, next_hint, tag  # noqa: F401 - a fixture
 from tests.polling import wait_until
 

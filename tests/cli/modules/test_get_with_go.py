@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.cli.commands import check as check_command
-from p2pmods.cli.commands import get as get_command
-from p2pmods.cli.commands import run as run_command
+from p2pmods.cli.commands.building import check as check_command
+from p2pmods.cli.commands.building import get as get_command
+from p2pmods.cli.commands.building import run as run_command
 from p2pmods.cli.modules import get_with_go
 from p2pmods.cli.modules.targets import split_target
 from p2pmods.go.gomod.module import FileKind

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.cli.commands.peers_offered_pause import format_peers
+from p2pmods.cli.commands.sharing.peers_offered_pause import format_peers
 from p2pmods.cli.terminal.output import FailureLine, render, wrapped
 
 NODE = "b5wn2tiphpxfhj7gvtykvzxg7yzhj66h34ba4fsvzpjv4chschlq"

@@ -12,7 +12,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.cli.commands.alarms import format_alarm
+from p2pmods.cli.commands.health.alarms import format_alarm
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import WithdrawalReport
 from p2pmods.proxy.fetch.limits import PolicyLimits

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.commands.import_ import Totals
+from p2pmods.cli.commands.sharing.import_ import Totals
 from p2pmods.cli.modules.import_batch import import_batch
 from p2pmods.cli.modules.import_sources import BucketSource, DirectorySource
 from p2pmods.go.gomod.module import ModuleVersion

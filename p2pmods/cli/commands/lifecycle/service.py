@@ -1,0 +1,387 @@
+"""`p2pmods start`, `stop`, `restart` and `service`: run the node in the background, and stop or restart it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.onefile import install_directory
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.settings_and_store import (
+    data_directory,
+    data_directory_from_flags,
+    load_service_settings,
+    point_hints_at,
+    version_check_pending,
+)
+from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
+from p2pmods.cli.commands.machine.setup import explain_stopped_node
+from p2pmods.cli.listen_port import ensure_free_port, goproxy_port, move_goproxy
+from p2pmods.cli.service import lingering
+from p2pmods.cli.service.activation import activate, held_address, start_hint
+from p2pmods.cli.service.environment import extra_variables, variable_problems
+from p2pmods.cli.service.lifecycle import (
+    cancel_restart,
+    check_not_leased,
+    install_service,
+    installed_settings,
+    is_installed,
+    is_on_configured_port,
+    load_node_settings,
+    permanent_executable,
+    remove_service,
+    restart_service,
+    start_saved_service,
+    stop_node,
+    wait_and_find_node,
+    wait_for_node,
+    with_extra_variables,
+    with_socket,
+)
+from p2pmods.cli.service.managers import Launchd, Systemd, manager_of, node_command, service_manager
+from p2pmods.cli.service.restarter import Restarter
+from p2pmods.cli.service.settings import (
+    ServiceSettings,
+    read_settings,
+    remove_settings,
+    saved_settings,
+    settings_file,
+    settings_for,
+    settings_to_save,
+    start_record,
+    write_settings,
+)
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit, unit_of
+from p2pmods.cli.terminal.output import date, duration, echo, echo_json, print_messages, table, warn
+from p2pmods.config.off_record import delete_off_record, is_off
+from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.values import DEFAULT_HOST
+from p2pmods.store.datadir.lifecycle import is_locked
+from p2pmods.store.datadir.node_leases import is_leased
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from p2pmods.base.reports.cli_json_output import ServiceReport
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.service.managers import ServiceManager
+
+_WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."
+
+
+def install(flags: Mapping[str, object]) -> None:
+    """Install the service with these flags and this environment's settings, and start it.
+
+    With systemd, it has socket activation only if the service that it replaces had it.
+    """
+    data, before = data_directory_from_flags(flags), saved_settings()
+    settings = settings_to_save(flags, os.environ, data)
+    config = load_service_settings(settings, flags)
+    settings = with_extra_variables(settings, config)
+    for problem in (*config.notices, *variable_problems(config, settings.environ)):
+        warn(str(problem))
+    manager = service_manager()
+    permanent_executable(sys.executable, install_directory())
+    manager.check()
+    check_not_leased(data)
+    ensure_free_port(flags)  # The node would do this too, but its message would only reach the log.
+    if isinstance(manager, Launchd) or (before is not None and before.socket is not None):
+        settings = with_socket(settings, load_service_settings(settings))
+    with _rollback_on_failure(manager):
+        location = install_service(settings)
+    try:
+        node = wait_for_node(settings)
+    except UserError as error:
+        raise UserError(f"the service was installed, but it {error}") from error
+    delete_off_record(data)
+    _follow_with_goproxy(data, node)
+    rows = [
+        ("Service", location),
+        ("Node", f"running at {node.api}"),
+        ("Settings", f"{settings_file()} (your flags and variables; only you can read it)"),
+        ("", "The node also reads config.toml each time it starts."),
+        ("Variables", settings.variable_names),
+    ]
+    hints = [*manager.advice(), *lingering.hints(settings)]
+    if read_setup_record(data) is None:
+        hints.append(f"run `{suggest('init')}` to make the `go` command use the node")
+    echo("Installed the service. It starts the node at login and restarts it after a crash.")
+    for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
+        echo(line)
+    print_messages(lingering.follow_lingering(data))
+
+
+@contextmanager
+def _rollback_on_failure(manager: ServiceManager) -> Iterator[None]:
+    """If the block fails, remove the new service, or restore the settings of the one that was installed before."""
+    before = installed_settings()
+    try:
+        yield
+    except (UserError, OSError):
+        if before is None or before.is_background:
+            manager.remove()
+        if before is None:
+            remove_settings()
+        else:
+            write_settings(before)
+        raise
+
+
+def remove() -> None:
+    """Stop the service's node and remove the service. The data directory is kept."""
+    if not is_installed():
+        echo("The service is not installed.")
+        return
+    settings = remove_service()
+    echo("Removed the service. The node no longer starts automatically.")
+    print_messages(lingering.undo_lingering())
+    if settings is not None:
+        echo(f"Its data is still in {settings.data}.")
+        if settings.all_flags.get("swarm", "public") != "public":
+            warn(
+                "the `swarm` setting was saved only for the service, so the next node may join the public swarm\n"
+                f"hint: save it with `{suggest('config set swarm INVITE')}`"
+            )
+        if (record := read_setup_record(settings.data)) is not None:
+            point_hints_at(settings.data)
+            echo(f"GOPROXY still lists {'only the node, so downloads will fail' if record.strict else 'the node'}.")
+            echo(f"hint: restore your previous GOPROXY with `{suggest('off')}`")
+
+
+def start_quietly() -> None:
+    """Start the service's node unless it is running. This prints nothing, so that it suits a shell's startup file."""
+    if (saved := saved_settings()) is not None and is_off(saved.data):
+        return
+    settings = installed_settings()
+    if settings is None:
+        raise UserError(f"the service is not installed\nhint: install it with `{suggest('init')}`")
+    point_hints_at(settings.data)
+    node = wait_and_find_node(settings.data) or activate(settings.data)
+    if node is None:
+        start_record().clear()
+        manager_of(settings).restart()
+        wait_for_node(settings)
+    else:
+        _check_lasting(node, settings.data)
+
+
+def start(data: Path | None) -> None:
+    """Start the node in the background unless it is running."""
+    directory = data_directory(data)
+    _check_not_off(directory)
+    node, is_new = ensure_running(directory)
+    echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
+    if is_new and read_setup_record(directory) is None:
+        echo(f"hint: run `{suggest('init')}` to make `go` use it and to start it at login")
+    elif not is_new and (port := goproxy_port(directory)) is not None and port != urlsplit(node.api).port:
+        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
+
+
+def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode, bool]:
+    """Return the node of `data`, and whether it had to be started. Raises UserError.
+
+    Without a service, the node runs as a detached process. `reinstalls` brings back a service that `off` removed.
+    """
+    node, settings = wait_and_find_node(data), settings_for(data)
+    is_removed = settings is not None and not manager_of(settings).installed()
+    if node is not None:
+        _check_lasting(node, data)
+        if not (reinstalls and is_removed):
+            return node, False
+    if settings is not None and not is_removed:
+        node = restart_service(settings)
+        _follow_with_goproxy(data, node)
+        return node, True
+    if settings is None and (unit := unit_of(data)) is not None:  # A second node would keep that one from starting.
+        raise UserError(f"cannot start the node: {unit.name} runs it", hint=f"run `{unit.command('start')}`")
+    if settings is None and (other := saved_settings()) is not None:
+        raise UserError(
+            f"cannot start a second node in the background: the service uses {other.data}",
+            hint=f"run this node in the foreground with `{suggest('up')}`",
+        )
+    if settings is None:
+        settings = settings_to_save({}, os.environ, data)
+        settings = with_extra_variables(settings, load_service_settings(settings))
+    config = load_service_settings(settings)
+    if not (reinstalls and is_removed and manager_of(settings).is_available()):
+        settings = replace(settings, is_background=True, socket=None)
+    for problem in config.notices:
+        warn(problem)
+    node = start_saved_service(settings)
+    _follow_with_goproxy(data, node)
+    return node, True
+
+
+def _check_lasting(node: RunningNode, data: Path) -> None:
+    """Raise UserError if `node` is a temporary one, which stops with the command that started it."""
+    if is_leased(data) and not is_on_configured_port(node, load_node_settings(data)):
+        raise UserError(
+            "cannot start the service: another p2pmods command, such as `run` or `get`, is running its own node\n"
+            "hint: wait for that command to finish, then try again"
+        )
+
+
+def _check_not_off(data: Path) -> None:
+    if is_off(data):
+        raise UserError("p2pmods is off", hint=start_hint(data))
+
+
+def stop_for_good(data: Path) -> None:
+    """Stop a node that the service does not run. Raises UserError if something else would start it again."""
+    node = find_node(data)
+    if node is None and is_locked(data):
+        raise UserError("the node is not responding", hint="terminate its process")
+    if node is None:
+        return
+    unit = find_systemd_unit(node.pid)
+    if unit is not None and unit.restarts:
+        raise UserError(f"systemd would restart the node\nhint: run `{unit.control} disable --now {unit.name}`")
+    stop_node(node, data)
+
+
+def status(*, as_json: bool) -> int:
+    """Print whether the service is installed and since when its node has been running. Return 1 unless it is both."""
+    settings = read_settings(settings_file())
+    location = manager_of(settings).installed()
+    data = data_directory(None) if settings is None else settings.data
+    point_hints_at(data)
+    warn_if_node_differs(data)
+    node, held = find_node(data), held_address(data)
+    since = None if node is None else time.time() - (node.get("status")["uptime_s"] or 0)
+    if as_json:
+        report: ServiceReport = {
+            "installed": location,
+            "running": node is not None,
+            "since": since,
+            "data": str(data),
+            "socket": None if held is None else str(held),
+            "background": settings is not None and settings.is_background,
+        }
+        echo_json(report)
+    else:
+        running = "not running" if held is None else "not running (the next request starts it)"
+        if node is not None and since is not None:
+            running = f"running at {node.api} since {date(since)} ({duration(time.time() - since)})"
+        echo("The service is installed." if location else "The service is not installed.")
+        rows = [*([("Service", location)] if location else []), ("Node", running), ("Data directory", str(data))]
+        if held is not None:
+            rows.insert(1, ("Socket", f"{held} (stays open while the node is stopped)"))
+        for line in table(rows, indent="  "):
+            echo(line)
+        if location is None:
+            init = suggest("init")
+            echo(f"hint: {start_hint(data) if is_off(data) else f'install the service with `{init}`'}")
+        elif node is None:
+            echo(f"hint: {start_hint(data)}, or read its log with `{suggest('logs')}`")
+    return 0 if location is not None and node is not None else 1
+
+
+def run() -> int:
+    """Run the service's node and restart it after each failure, for the Windows task of an earlier release.
+
+    With arguments, the command does not get here (see `__main__.py`).
+    """
+    return Restarter(start_record().path, node_command(Path(sys.executable))).run()
+
+
+def stop(data: Path | None) -> None:
+    """Stop the running node gracefully, and print what will start it again."""
+    directory = data_directory(data)
+    node = wait_and_find_node(directory)
+    if node is None:
+        is_canceled = cancel_restart(directory, None)
+        echo("Stopped the service, whose node had failed." if is_canceled else "p2pmods is not running.")
+        if is_canceled or held_address(directory) is not None:
+            _explain_next_start(directory)
+        return
+    unit, is_used = find_systemd_unit(node.pid), is_leased(directory)
+    stop_node(node, directory)
+    cancel_restart(directory, node)
+    echo(f"Stopped the node (data directory {directory}).")
+    if is_used:
+        echo(_WAS_IN_USE)
+    if (settings := settings_for(directory)) is not None:
+        if settings.socket is not None and isinstance(manager := service_manager(), Systemd):
+            with suppress(UserError):
+                manager.reset_start_limit()  # Stopping the node often is not a crash loop.
+        _explain_next_start(directory)
+    elif unit is not None:
+        echo(unit.after_stop_message)
+    else:
+        explain_stopped_node(directory)
+
+
+def _explain_next_start(data: Path) -> None:
+    """Print what starts the service's stopped node, and what happens to `go` until then."""
+    if (held := held_address(data)) is not None and goproxy_port(data) in (None, held.port):
+        echo("The service will start it again at the next request from `go`, or at your next login.")
+        echo(f"hint: stop uploads with `{suggest('pause')}`, or turn p2pmods off with `{suggest('off')}`")
+        return
+    if (settings := settings_for(data)) is not None and not settings.is_background and not is_off(data):
+        echo("The service will start it again at your next login.")
+    if not explain_stopped_node(data):
+        echo(f"hint: {start_hint(data)}")
+
+
+def restart(data: Path | None) -> None:
+    """Restart the node through whatever runs it, or start the service's node if it is stopped."""
+    version_check_pending.set(False)  # Its advice would be to run this command.
+    directory = data_directory(data)
+    _check_not_off(directory)
+    old, is_used = wait_and_find_node(directory), is_leased(directory)
+    if (settings := settings_for(directory)) is not None and manager_of(settings).installed():
+        node = restart_service(settings)
+        _warn_of_unsaved_variables(settings)
+    elif old is None:
+        raise UserError(
+            "cannot restart the node: it is not running, and the service is not installed\n"
+            f"hint: {start_hint(directory)}"
+        )
+    else:
+        node = restart_other_unit(old, directory)
+    echo(f"{'Started' if old is None else 'Restarted'} the node. It is running at {node.api}.")
+    if old is not None and is_used:
+        echo(_WAS_IN_USE)
+    if (version := other_running_version(directory)) is not None:
+        advice = "upgrade that installation" + f", or switch to this one with `{suggest('init')}`" * bool(settings)
+        warn(f"{describe_mismatch(version)}, because its service runs another installation\nhint: {advice}")
+    _follow_with_goproxy(directory, node)
+
+
+def _warn_of_unsaved_variables(settings: ServiceSettings) -> None:
+    """Warn if the settings need variables of this shell that the service lacks, as after adding a bucket."""
+    wanted = extra_variables(load_service_settings(settings), os.environ, {})
+    if not settings.is_background and (names := sorted(wanted.keys() - settings.environ.keys())):
+        warn(f"the service does not have {', '.join(names)}\nhint: save them for it with `{suggest('init')}`")
+
+
+def _follow_with_goproxy(data: Path, node: RunningNode) -> None:
+    """If the `listen` setting has moved the node away from the port in GOPROXY, update GOPROXY or warn."""
+    old_port, new = goproxy_port(data), urlsplit(node.api)
+    if old_port is None or new.port is None or old_port == new.port:
+        return
+    if new.hostname == DEFAULT_HOST:
+        move_goproxy(data, old_port, new.port)
+    if (record := read_setup_record(data)) is not None and urlsplit(record.node).port != new.port:
+        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
+
+
+def restart_other_unit(node: RunningNode, data: Path) -> RunningNode:
+    """Restart a node that the user's own systemd unit runs. Raises UserError for any other node."""
+    unit = find_systemd_unit(node.pid)
+    if unit is None:
+        raise UserError(
+            f"cannot restart the node: it was not started as a service (process {node.pid})\n"
+            f"hint: stop it with `{suggest('stop')}` and start it again, or make it a service with "
+            f"`{suggest('init')}`"
+        )
+    restart_unit(unit)
+    return wait_for_node(ServiceSettings({"data": str(data)}, {}))

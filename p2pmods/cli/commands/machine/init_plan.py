@@ -1,0 +1,247 @@
+"""Decide what `p2pmods init` and `p2pmods join` must change on this machine, and describe it. Nothing is changed."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+from p2pmods.base.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
+from p2pmods.base.problems import HINT
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.cli.commands.teams.build_cache import has_trimpath
+from p2pmods.cli.commands.teams.team_plan import OutdatedInvite, team_to_create, team_to_join
+from p2pmods.cli.go.editor import read_state
+from p2pmods.cli.go.goprivate import strict_mode_obstacle
+from p2pmods.cli.go.goproxy import Mode, mode_for_teams, plan_setup, require_effect
+from p2pmods.cli.service.lifecycle import plan_service
+from p2pmods.cli.service.lingering import planned_step
+from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.team_patterns import NO_PATTERNS
+from p2pmods.config.values import Replicate
+from p2pmods.go.gomod.patterns import Patterns
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from p2pmods.cli.go.editor import Change
+    from p2pmods.cli.service.lifecycle import ServicePlan
+    from p2pmods.config import Config
+    from p2pmods.config.joined_swarms import PrivateSwarm
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The arguments of `init` or `join`. At most one of `name`, `invite` and `accepted` is set.
+
+    `build_cache` is None if the user has not chosen. `team create` adds a `recovery_code` to the `name`, and
+    `team policy accept` passes the team with the `accepted` patterns.
+    """
+
+    flags: Mapping[str, object]
+    name: str | None = None
+    private: str | None = None
+    invite: str | None = None
+    public: bool = False
+    build_cache: bool | None = None
+    recovery_code: str = field(default="", repr=False)
+    accepted: PrivateSwarm | None = None
+
+    @property
+    def is_invited(self) -> bool:
+        """Whether the team's patterns come from the team, and not from this machine."""
+        return self.invite is not None or self.accepted is not None
+
+
+@dataclass(frozen=True, slots=True)
+class TeamChange:
+    """The team as it should be, and as it is now if the node is already in it. `notes` are warnings for the user.
+
+    `joined` is the team as a command saved it. It is None if only the `swarm` setting names the team. `offered` are
+    the private patterns that the user is asked about, if any.
+    """
+
+    wanted: PrivateSwarm
+    current: PrivateSwarm | None
+    joined: PrivateSwarm | None
+    notes: tuple[str, ...]
+    offered: Patterns = NO_PATTERNS
+
+    def answered(self, *, shares: bool, is_invited: bool) -> TeamChange:
+        """Return the change for an answer to the question whether to share the `offered` patterns."""
+        # Patterns that come only from this machine's GOPRIVATE must not reach teammates through the invite.
+        is_known = is_invited or (self.current is not None and bool(self.current.all_patterns))
+        patterns = self.offered if shares or is_known else NO_PATTERNS
+        return replace(self, wanted=self.wanted.with_patterns(patterns, is_shared=shares))
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The changes that a request needs.
+
+    `public` says whether to join or leave the public swarm, and is None if that stays as it is. `teams` has the
+    private paths of all teams afterward, and `go` is the change to Go's settings in that `mode`.
+    """
+
+    request: Request
+    service: ServicePlan
+    team: TeamChange | None
+    public: bool | None
+    teams: SharedPaths
+    mode: Mode
+    go: Change
+    enables_build_cache: bool
+
+    @property
+    def patterns(self) -> Patterns:
+        """The private patterns that this machine shares with any team afterward."""
+        return Patterns(self.teams.patterns())
+
+    def steps(self) -> list[str]:
+        """Return one sentence for each change, or none if the machine is already set up."""
+        return [*self._swarm_steps(), *(f"{line}." for line in self.service.lines), *self.go_steps()]
+
+    def _swarm_steps(self) -> Iterator[str]:
+        if self.team is not None:
+            wanted, current = self.team.wanted, self.team.current
+            shared = f"the private modules {wanted.patterns}" if wanted.patterns else "no private modules"
+            if current is None:
+                scope = "" if self.team.offered else f", which shares {shared}"
+                role = ", with this machine as its administrator" if self.request.recovery_code else ""
+                yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}{scope}{role}."
+            elif wanted.patterns != current.patterns:
+                yield f"Share {shared} with team {wanted.name}."
+            elif self.request.accepted is not None:
+                yield f"Treat {wanted.all_patterns} as private."
+            elif replace(wanted, replicates=current.replicates) != current:
+                yield f"Update team {wanted.name} from this invite."
+            setting = self.service.config.replicate
+            if (current is None or wanted.replicates != current.replicates) and setting in (None, Replicate.TEAM):
+                yield (
+                    "Tell teammates which modules your projects need, including their other branches and releases, "
+                    "and which ones your `go` commands used in the last 30 days. Keep copies of theirs, so that "
+                    "builds work while a teammate is offline (--replicate own keeps only yours)."
+                )
+        if self.public is False:
+            yield "Let only teammates connect to the node (--public also shares public modules with the whole LAN)."
+        elif self.public or (self.team is None and self.service.is_needed and _is_open(self.service.config)):
+            yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
+
+    def go_steps(self) -> Iterator[str]:
+        """Yield one sentence for each change to Go's settings, and for what they require of the system."""
+        if not self.go.is_empty and self.mode is not Mode.FALLBACK:
+            implication = (
+                "The first request starts the node if it is stopped."
+                if self.service.is_activated
+                else "Downloads fail while the node is stopped."
+            )
+            purpose = ", so that `go` gets private modules from teammates" if self.patterns else ""
+            yield f"Make the node the only proxy in GOPROXY{purpose}. {implication}"
+        elif not self.go.is_empty:
+            patterns = self.teams.private_patterns()
+            private = f", and keep {patterns} in GOPRIVATE" if patterns else ""
+            yield f"Put the node first in GOPROXY{private}. If it is stopped, `go` uses your current proxy."
+        if step := planned_step(self.service.settings, strict=self.mode is not Mode.FALLBACK):
+            yield step
+        if (request := self.go.restart_request()) is not None:
+            yield f"Require a restart, because {request.text}. Afterward, {request.hint}."
+        if self.enables_build_cache:
+            yield (
+                "Share compiled packages with the team, and add -trimpath to GOFLAGS. "
+                "No checksum covers them, so a teammate could run code as you."
+            )
+
+
+def make_plan(request: Request, *, may_ask: bool) -> Plan:
+    """Return the plan for a request. Raises UserError for every problem that can be found in advance.
+
+    If `may_ask` is set, the plan shares no private modules that the team does not get yet, until `with_answer`.
+    """
+    if request.private is not None and request.name is None:
+        raise UsageError(
+            f"--private needs a team name{HINT}run `{suggest('team create NAME --private LIST')}`, or set GOPRIVATE"
+        )
+    service = plan_service(request.flags)
+    return _make_plan(request, service, _plan_team(request, service.config, may_ask=may_ask))
+
+
+def with_answer(plan: Plan, *, shares: bool) -> Plan:
+    """Return the plan after the user has said whether to share private modules. Raises UserError."""
+    assert plan.team is not None
+    team = plan.team.answered(shares=shares, is_invited=plan.request.is_invited)
+    return plan if team == plan.team else _make_plan(plan.request, plan.service, team)
+
+
+def plan_go_settings(config: Config, teams: SharedPaths) -> tuple[Mode, Change]:
+    """Return the mode that `teams` need, and the change that sets up `go` in it. Raises UserError."""
+    state = read_state(config.data, os.environ)
+    mode = mode_for_teams(state, needs_strict=bool(teams.patterns()) and strict_mode_obstacle(os.environ) is None)
+    return mode, require_effect(plan_setup(config, state, teams, mode), config)
+
+
+def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) -> Plan:
+    config, memberships = service.config, read_memberships(service.config)
+    teams = {**memberships.teams, **({team.wanted.name: team.wanted} if team else {})}
+    if request.build_cache and not teams:
+        raise UsageError(
+            f"--build-cache needs a team{HINT}run `{suggest('team create NAME --build-cache')}`, or join a team"
+        )
+    paths = SharedPaths(swarms=tuple(teams.values()))
+    mode, go = plan_go_settings(config, paths)
+    # On the data directory of a team whose setting is missing, this command decides about the public swarm.
+    is_undecided = memberships.unset_team is not None and (config.sumdb is None or config.sumdb.is_public)
+    is_public = request.public or (team is None and (memberships.public or is_undecided))
+    has_build_cache = is_on(config.data) and has_trimpath(os.environ)
+    return Plan(
+        request,
+        service.with_strict(mode is not Mode.FALLBACK),
+        team,
+        public=None if is_public == memberships.public and not is_undecided else is_public,
+        teams=paths,
+        mode=mode,
+        go=go,
+        enables_build_cache=bool(request.build_cache) and not has_build_cache,
+    )
+
+
+def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange | None:
+    notes, asks = list[str](), may_ask and request.private is None
+    if request.invite is not None:
+        try:
+            wanted = team_to_join(config.data, request.invite)
+        except OutdatedInvite as error:
+            wanted, notes = error.team, ["the invite is outdated, so this node keeps the team's newer secret"]
+    elif request.name is not None:
+        wanted, notes = team_to_create(
+            config.data, request.name, request.private, offers_goprivate=asks, recovery_code=request.recovery_code
+        )
+    elif request.accepted is not None:
+        wanted = request.accepted
+    else:
+        return None
+    if not config.mesh or config.sumdb is None:
+        advice = "turn on the checksum database (GOSUMDB, or `sumdb`)"
+        if not config.mesh:
+            advice = f"run `{suggest('config set mesh true')}`"
+        raise UserError(
+            f"cannot use team {wanted.name}: peer sharing is off, because {SUMDB_OFF if config.mesh else MESH_OFF}"
+            f"{', so no policy will arrive' if wanted.team_id else ''}"
+            f"{HINT}{advice}; `{suggest('config')}` shows where it is set"
+        )
+    memberships = read_memberships(config)
+    current, joined = memberships.teams.get(wanted.name), memberships.joined.get(wanted.name)
+    wanted = memberships.with_team(wanted).teams[wanted.name]
+    wanted = replace(wanted, replicates=wanted.replicates or (config.replicate is None and request.accepted is None))
+    change = TeamChange(wanted, current, joined, tuple(notes))
+    if not asks or not wanted.all_patterns:
+        return change
+    is_shared = current is not None and current.patterns == wanted.all_patterns
+    change = replace(change, offered=wanted.all_patterns)
+    return change.answered(shares=is_shared, is_invited=request.is_invited)
+
+
+def _is_open(config: Config) -> bool:
+    """Return whether a node with these settings shares with the public swarm."""
+    return config.mesh and config.sumdb is not None and read_memberships(config).public

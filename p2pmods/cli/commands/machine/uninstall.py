@@ -1,0 +1,224 @@
+"""`p2pmods uninstall`: remove everything that p2pmods has set up for this user, except the program itself."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.errors import P2pmodsError, UsageError, UserError, describe_error, printable
+from p2pmods.base.problems import Problem
+from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.system.onefile import standalone_binary
+from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.commands.lifecycle.service import stop_for_good
+from p2pmods.cli.commands.machine import setup as setup_command
+from p2pmods.cli.commands.teams import build_cache, team_leave
+from p2pmods.cli.service import lifecycle, lingering
+from p2pmods.cli.service.settings import saved_settings
+from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
+from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
+from p2pmods.config.sources import default_data, user_config_file
+from p2pmods.store.datadir.inventory import read_inventory
+from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.store.datadir.inventory import Inventory
+
+MAX_NAMED: Final = 5  # Maximum number of published modules named in the warning.
+SHELL_STARTUP_FILES: Final = (
+    ".profile",
+    ".bashrc",
+    ".bash_profile",
+    ".zshrc",
+    ".zprofile",
+    ".config/fish/config.fish",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """One thing to remove or undo.
+
+    `remove` raises P2pmodsError or OSError on failure, and `manual_fix` tells the user what to do then. `action`
+    completes "cannot …" in the error message if "remove the NAME" would be wrong.
+    """
+
+    name: str
+    text: str
+    remove: Callable[[], object]
+    manual_fix: str
+    action: str = ""
+
+
+def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
+    """List what will be removed, ask for confirmation and remove it, continuing after failures.
+
+    Return 1 if anything remains.
+    """
+    service_settings = saved_settings()
+    directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))
+    used = [directory for directory in directories if directory.is_dir() and significant_names(directory)]
+    foreign = {directory: reason for directory in used if (reason := reason_not_to_delete(directory)) is not None}
+    owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
+    # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
+    go_parts, cache_parts = _go_setting_parts(directories), _build_cache_parts(directories)
+    teams = {directory: team_leave.teams_to_leave(directory) for directory in used}
+    parts = [*go_parts, *_team_parts(teams), *_running_parts(used), *cache_parts, *_file_parts(owned)]
+    if parts:
+        echo("This will remove or undo:")
+        for line in [
+            *table([(part.name, part.text) for part in parts], indent="  "),
+            *map(FailureLine, _data_loss_warnings(owned)),
+            *(line for item in teams.items() for line in team_leave.last_administrator_warnings(*item)),
+        ]:
+            echo(line)
+        if not skip_confirmation and not sys.stdin.isatty():
+            raise UsageError(
+                "nothing was removed: cannot ask for confirmation without a terminal\n"
+                f"hint: run `{suggest('uninstall --yes')}`"
+            )
+        if not skip_confirmation and not confirm("Continue?"):
+            raise UserError("canceled: nothing was removed")
+    remaining = [part for part in parts if not _try_remove(part)]
+    if parts and not remaining:
+        echo("Everything listed above was removed or undone.")
+    for directory, reason in foreign.items():
+        cause, *hints = Problem.parse(reason).lines
+        echo_err(FailureLine(f"p2pmods: did not remove {_printable_path(directory)} {cause}"))
+        for line in hints:
+            echo_err(line)
+    for line in _manual_steps(directories):
+        echo(line)
+    if not parts and not foreign:
+        echo("Found no p2pmods service, settings or data to remove.")
+    echo(f"hint: remove the program itself with `{program_removal_command()}`")
+    return int(bool(remaining or foreign))
+
+
+def _team_parts(teams: Mapping[Path, Sequence[PrivateSwarm]]) -> Iterator[_Part]:
+    for directory, own in teams.items():
+        if own:
+            leave = partial(team_leave.leave_before_uninstall, directory, own)
+            text = f"this machine's membership in {', '.join(team.name for team in own)}"
+            yield _Part("Team", text, leave, "ask an administrator to remove it")
+
+
+def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
+    if lifecycle.is_installed():
+        settings = saved_settings()
+        text = (
+            "runs the node in the background" if settings and settings.is_background else "starts the node at login"
+        )
+        yield _Part("Service", text, lifecycle.remove_service, "try `p2pmods service remove`")
+    if lingering.has_record():
+        text = "runs your services while you are logged out (kept unless p2pmods was the last to enable it)"
+        yield _Part("Lingering", text, lingering.release, lingering.advice("disable"), "disable lingering")
+    for directory in directories:
+        if is_locked(directory):
+            text = f"running on {_printable_path(directory)}"
+            yield _Part("Node", text, partial(stop_for_good, directory), "terminate its process", "stop the node")
+
+
+def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
+    for directory in directories:
+        if setup_command.is_in_go_settings(directory):
+            undo = partial(setup_command.undo, {"data": str(directory)}, everything=True)
+            record = _printable_path(directory / SETUP_RECORD_FILE)
+            manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
+            text = "p2pmods's changes to GOPROXY and GOPRIVATE"
+            yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
+
+
+def _build_cache_parts(directories: Iterable[Path]) -> Iterator[_Part]:
+    for directory in directories:
+        if is_on(directory):
+            text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
+            yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
+
+
+def _file_parts(data: Mapping[Path, Inventory]) -> Iterator[_Part]:
+    for directory, found in data.items():
+        usage = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
+        # If the setup record still exists, the Go settings were not restored, and it has their old values.
+        remove = partial(delete, directory, keep=SETUP_RECORD_FILE)
+        yield _Part("Data directory", f"{_printable_path(directory)}{usage}", remove, "delete the directory manually")
+    config = user_config_file()
+    if config.is_file() and config.parent not in data:
+        yield _Part(
+            "Configuration file", _printable_path(config), partial(_delete_config, config), "delete the file manually"
+        )
+
+
+def _data_loss_warnings(data: Mapping[Path, Inventory]) -> Iterator[str]:
+    """Yield a warning for each kind of data that may exist nowhere else."""
+    for directory, found in data.items():
+        if found.published:
+            more = f" and {len(found.published) - MAX_NAMED} more" * (len(found.published) > MAX_NAMED)
+            names = ", ".join(found.published[:MAX_NAMED])
+            yield f"warning: modules published on this machine may exist nowhere else: {names}{more}"
+        if found.evidence:
+            yield f"warning: the only copy of the evidence for alarms is in {_printable_path(directory / 'evidence')}"
+
+
+def _try_remove(part: _Part) -> bool:
+    try:
+        part.remove()
+    except (P2pmodsError, OSError) as error:
+        prefix = f"{_printable_path(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
+        reason = f"{prefix}{describe_error(error)}" if isinstance(error, OSError) else str(error)
+        cause, advice, _ = Problem.parse(reason)
+        action = part.action or f"remove the {part.name.lower()}"
+        echo_err(FailureLine(f"p2pmods: cannot {action}: {cause}"))
+        echo_err(f"hint: {advice or part.manual_fix}")
+        return False
+    return True
+
+
+def _delete_config(file: Path) -> None:
+    file.unlink()
+    with suppress(OSError):  # Keep the directory if it is not empty.
+        file.parent.rmdir()
+
+
+def _manual_steps(removed: Iterable[Path]) -> Iterator[str]:
+    """Yield hints on what the user must remove: another data directory, and lines in shell startup files."""
+    if default_data() not in removed and default_data().is_dir():
+        command = command_line("p2pmods", "uninstall", "--data", str(default_data()))
+        yield f"hint: remove the default data directory too with `{command}`"
+    for name in SHELL_STARTUP_FILES:
+        with suppress(OSError, RuntimeError):  # RuntimeError means that there is no home directory.
+            file = Path.home() / name
+            for number, line in enumerate(file.read_text("utf-8", "replace").splitlines(), 1):
+                if "P2PMODS_" in line:
+                    yield f"hint: delete line {number} of {_printable_path(file)}, which mentions p2pmods"
+
+
+def program_removal_command() -> str:
+    """Return the command that removes the program, which depends on how it was installed."""
+    file, prefix = standalone_binary(), Path(sys.prefix)
+    if file is not None:
+        return command_line("del" if os.name == "nt" else "rm", str(file))
+    if (prefix / "pipx_metadata.json").is_file():
+        return command_line("pipx", "uninstall", prefix.name)
+    if (prefix / "uv-receipt.toml").is_file():
+        return command_line("uv", "tool", "uninstall", prefix.name)
+    if lifecycle.is_in_temporary_cache(prefix):
+        cached = ("uv", "cache", "clean", "p2pmods") if "uv" in prefix.parts else ("rm", "-r", str(prefix))
+        return command_line(*cached)
+    if importlib.util.find_spec("pip") is None:
+        return command_line("uv", "pip", "uninstall", "--python", sys.executable, "p2pmods")
+    return command_line(sys.executable, "-m", "pip", "uninstall", "p2pmods")
+
+
+def _printable_path(path: object) -> str:
+    return printable(str(path), 500)

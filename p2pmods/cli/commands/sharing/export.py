@@ -1,0 +1,212 @@
+"""`p2pmods export DIR [TARGET…]`: write a project's dependencies to a directory that `go` can use without p2pmods.
+
+Every file comes from the node exactly as `go` would get it, so it has passed the same checks.
+
+The export includes enough of the checksum database to verify the public modules offline. All records that are written
+together carry the same tree head. The tiles prove those records, and also prove that the new head is consistent with
+the one that the directory had before, so a `go` command that saw the older head accepts the new one.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+import httpx
+
+from p2pmods.base.errors import MalformedData, P2pmodsError, describe_error, printable
+from p2pmods.cli.client.sessions import parse_error_text
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
+from p2pmods.cli.commands.building.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
+from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
+from p2pmods.cli.terminal.output import echo, size, warn, with_retry_hint
+from p2pmods.cli.terminal.progress import progress
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.sumdb.note import MAX_NOTE, parse_verifier
+from p2pmods.go.sumdb.records import format_lookup, lookup_path, parse_lookup
+from p2pmods.go.sumdb.tile_bundle import tiles_for_head
+from p2pmods.go.sumdb.tiles import chain, right_edge
+from p2pmods.go.sumdb.tlog import open_head
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.files.manifests import manifest_name, read_manifest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from p2pmods.base.reports.sessions import ServedReport
+    from p2pmods.go.sumdb.note import Verifier
+    from p2pmods.go.sumdb.records import Record
+
+INSTRUCTIONS_FILE: Final = "HOW-TO-BUILD.txt"
+MAX_SHOWN: Final = 5  # Maximum number of private modules named in the warning.
+_RECORDS_FAILURE: Final = "cannot export the checksum records"
+_INSTRUCTIONS: Final = """\
+This directory contains Go modules, exported by p2pmods. The `go` command can use it as a
+module proxy, so you can build without a network connection and without installing p2pmods.
+
+1. Open a terminal and change to this directory.
+
+2. Set GOPROXY with the command for your shell:
+
+   Linux, macOS:  export GOPROXY="file://$PWD"{unix}
+   PowerShell:    $env:GOPROXY = "file:///" + $PWD.Path.Replace("\\", "/"){powershell}
+   cmd:           set "GOPROXY=file:///%CD:\\=/%"{cmd}
+
+3. In the same terminal, change to your project and build it:
+
+   go build ./...
+
+If p2pmods is installed, you can copy the modules into its cache instead:
+
+   p2pmods import DIRECTORY
+"""
+
+
+class NotServed(P2pmodsError):
+    """The node did not serve a file. `status` is the HTTP status code, or 0 if the connection was lost."""
+
+    def __init__(self, reason: str, status: int = 0) -> None:
+        super().__init__(reason)
+        self.status = status
+
+
+class SessionFiles:
+    """Reads the files that the node serves under the URL of a session."""
+
+    def __init__(self, client: httpx.Client, url: str) -> None:
+        self._client = client
+        self._url = url
+
+    def stream(self, name: str) -> Iterator[bytes]:
+        """Yield a file in chunks. The request is sent when iteration starts. Raises NotServed."""
+        try:
+            with self._client.stream("GET", f"{self._url}/{name}") as response:
+                if response.status_code != HTTPStatus.OK:
+                    reason = parse_error_text(response.read().decode("utf-8", "replace"))
+                    raise NotServed(reason or f"HTTP status {response.status_code}", response.status_code)
+                yield from response.iter_raw(1 << 20)
+        except httpx.HTTPError as error:
+            raise NotServed(with_retry_hint(f"lost the connection to the node: {describe_error(error)}")) from error
+
+    def read(self, name: str) -> bytes:
+        """Return a whole file. Raises NotServed."""
+        return b"".join(self.stream(name))
+
+
+def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> int:
+    """Download what `targets` need and write it to `directory`. Return 1 if anything could not be exported."""
+    tree = ProxyTree(directory)
+    tree.check_writable()
+    sumdb = load_settings(flags, show_notices=False).sumdb
+    with fetch_targets(flags, targets, must_prove=True) as result, _open_session_files(result.session.url) as files:
+        node = result.session.node
+        served: ServedReport = node.get(f"served/{result.session.token}")
+        sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
+                 for path, version, kind, length in served["files"]}  # fmt: skip
+        modules = list(dict.fromkeys(key.module for key in sizes))
+        private = [module for module in modules if module.path in set(served["private"])]
+        tree.check_free_space((key.url_path, length) for key, length in sizes.items())
+        tree.put(INSTRUCTIONS_FILE, _instructions(has_private=bool(private)))
+        failed, written = _write_files(tree, files, list(sizes))
+        _write_manifests(tree, Layout(data_directory_from_flags(flags)).modules, private)
+        if sumdb is not None:
+            failed |= _write_records(tree, files, parse_verifier(sumdb.verifier_key), modules)
+        tree.sync()
+        report = result.session.end()
+    failed = {**result.failed, **failed}
+    exported = [key for key in sizes if str(key) not in failed]
+    total = size(sum(sizes[key] for key in exported))
+    echo(f"Exported {count_text(exported)} ({total}) to {printable(str(directory), 500)}.")
+    if unchanged := count_parts(key for key in exported if key.module not in written):
+        echo(f"Unchanged since the last export: {join_with_and(unchanged)}.")
+    echo(f"See {INSTRUCTIONS_FILE} in that directory for how to build from it.")
+    if private:
+        more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
+        names = ", ".join(map(str, private[:MAX_SHOWN]))
+        warn(f"anyone with access to the directory can read these private modules: {names}{more}")
+    print_failures(failed, report["missing"], action="export", is_offline=result.is_offline)
+    return EXIT_FAILURE if failed else 0
+
+
+@contextmanager
+def _open_session_files(url: str) -> Iterator[SessionFiles]:
+    timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT)
+    with httpx.Client(timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501 - loopback
+        yield SessionFiles(client, url)
+
+
+def _instructions(*, has_private: bool) -> bytes:
+    """Return the text of the instructions file.
+
+    For private modules, GONOPROXY must not make `go` skip the directory.
+    """
+    extra = {"unix": " GONOPROXY=none", "powershell": '; $env:GONOPROXY = "none"', "cmd": " && set GONOPROXY=none"}
+    return _INSTRUCTIONS.format_map(extra if has_private else dict.fromkeys(extra, "")).encode()
+
+
+def _write_files(
+    tree: ProxyTree, files: SessionFiles, keys: Sequence[FileKey]
+) -> tuple[dict[str, str], set[ModuleVersion]]:
+    """Write the files that are missing or differ. Return the failures, and the versions with a file written."""
+    failed: dict[str, str] = {}
+    written: set[ModuleVersion] = set()
+    with progress("exporting", keys) as step:
+        for key in keys:
+            try:
+                if not tree.has(key.url_path, files.stream(key.url_path)):
+                    tree.write(key.url_path, files.stream(key.url_path))
+                    written.add(key.module)
+            except NotServed as error:
+                failed[str(key)] = str(error)
+            step(key)
+    return failed, written
+
+
+def _write_manifests(tree: ProxyTree, modules_directory: Path, private: Sequence[ModuleVersion]) -> None:
+    """Write the signed manifests that this node has for the private modules."""
+    for module in private:
+        signed = read_manifest(modules_directory, module)
+        if signed is not None:
+            tree.put(manifest_name(module), signed.note)
+
+
+def _write_records(
+    tree: ProxyTree, files: SessionFiles, verifier: Verifier, modules: Sequence[ModuleVersion]
+) -> dict[str, str]:
+    """Write the checksum records of `modules`, the tiles that prove them and the tree head. Return the failures."""
+    database = f"sumdb/{verifier.name}"
+    failed: dict[str, str] = {}
+    records: dict[ModuleVersion, Record] = {}
+    old_size = 0
+    with suppress(MalformedData):  # Ignore a missing or invalid tree head in the directory.
+        old_size = open_head(tree.read(f"{database}/latest", MAX_NOTE), verifier).size
+    try:
+        if old_size:  # Make the node catch up with the directory's tree if its own is older.
+            with suppress(NotServed):
+                files.read(f"{database}/tile/{right_edge(old_size)[0].path}")
+        for module in modules:
+            try:
+                records[module] = parse_lookup(files.read(f"{database}/lookup/{lookup_path(module)}"))[0]
+            except NotServed as error:
+                if error.status != HTTPStatus.FORBIDDEN:  # 403 means that the module is private, so it has no record.
+                    failed[f"sumdb lookup/{module}"] = str(error)
+        head = files.read(f"{database}/latest")
+        new_size = open_head(head, verifier).size
+        if new_size < old_size:
+            return {
+                _RECORDS_FAILURE: "the directory has a newer copy of the checksum database than this node"
+                "\nhint: export again while you are online, or export to an empty directory"
+            }
+        tiles = {tile for record in records.values() for tile in chain(record.id, new_size)}
+        for tile in sorted(tiles.union(tiles_for_head(new_size, 0), tiles_for_head(new_size, old_size))):
+            tree.put(f"{database}/tile/{tile.path}", files.read(f"{database}/tile/{tile.path}"))
+    except (NotServed, MalformedData) as error:
+        return {**failed, _RECORDS_FAILURE: str(error)}
+    for module, record in records.items():
+        tree.put(f"{database}/lookup/{lookup_path(module)}", format_lookup(record, head))
+    tree.put(f"{database}/latest", head)
+    tree.put(f"{database}/supported", b"")
+    return failed

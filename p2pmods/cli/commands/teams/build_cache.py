@@ -1,0 +1,196 @@
+"""`p2pmods build-cache on|off|status`: enable, disable or inspect the sharing of compiled packages with teammates."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.errors import UserError, describe_error, printable
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.go.trimpath import add_trimpath, plan_trimpath, remove_trimpath
+from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
+from p2pmods.config.build_cache_switch import FILE_NAME, disable, enable, goflags_edit, is_on, wrote_trimpath
+from p2pmods.go.gocmd.arguments import GoCommand
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from p2pmods.base.reports.build_cache import BuildCacheStatus, PackageCounts
+    from p2pmods.base.reports.status import StatusReport
+
+DOWNLOAD_NOTICE: Final = (
+    "With the shared build cache, your builds will contain code that your teammates compiled. No go.sum covers that "
+    "code, so any teammate who is allowed to sign packages can run programs as you."
+)
+UPLOAD_NOTICE: Final = (
+    "Teammates can download the standard library and dependency packages that you compile, but never your own "
+    "project's code."
+)
+TRIMPATH_NOTICE: Final = (
+    "Dependencies are shared only if they are built with -trimpath, which replaces source paths with module paths. "
+    "As a result, debuggers need a path substitution rule, tests that locate their data with runtime.Caller fail, "
+    "and runtime.GOROOT() returns an empty string unless GOROOT is set in the environment."
+)
+
+
+def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = False) -> None:
+    """Enable sharing. On a terminal, ask for consent first unless `skip_confirmation` is set.
+
+    `trimpath` is whether to add -trimpath to Go's env file. If it is None, the user is asked that too, or the flag is
+    not added if no questions are asked.
+    """
+    directory, may_ask = data_directory(data), sys.stdin.isatty() and not skip_confirmation
+    echo(f"{DOWNLOAD_NOTICE}\n\n{UPLOAD_NOTICE}\n")
+    if may_ask and not is_on(directory) and not confirm("Enable the shared build cache?"):
+        raise UserError("canceled: the shared build cache was not enabled")
+    wants_trimpath = False
+    if not has_trimpath(os.environ):
+        echo(f"{TRIMPATH_NOTICE}\n")
+        wants_trimpath = may_ask and confirm("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
+    with Rollback() as rollback:
+        turn_on(directory, rollback, trimpath=wants_trimpath)
+    is_trimmed = has_trimpath(os.environ)
+    echo(_enabled_text(trimpath=is_trimmed))
+    if is_trimmed:
+        echo(f"hint: to disable it, run `{suggest('build-cache off')}`")
+    else:
+        echo(_trimpath_hint(is_overridden=wants_trimpath))
+
+
+def off(data: Path | None) -> None:
+    directory = data_directory(data)
+    if is_on(directory):
+        echo(f"Disabled the shared build cache: {undo(directory)}.")
+    else:
+        echo("The shared build cache is already disabled.")
+
+
+def status(data: Path | None, *, as_json: bool) -> None:
+    """Print whether compiled packages are shared, how many, and what prevents it. Never starts a node."""
+    report = _status_report(data_directory(data))
+    if as_json:
+        echo_json(report)
+    elif report["enabled"]:
+        for line in _format_status(report):
+            echo(line)
+    else:
+        echo("The shared build cache is disabled.")
+        echo(f"hint: to share compiled packages with your team, run `{suggest('build-cache on')}`")
+
+
+def _status_report(data: Path) -> BuildCacheStatus:
+    from p2pmods.builds.buildcache.index import BuildCacheIndex
+    from p2pmods.cli.commands.health.status import status_report_for, with_verdict
+    from p2pmods.node.control.verdict import teams
+
+    node, is_enabled = with_verdict(status_report_for(data), data), is_on(data)
+    members = {team["name"]: team["members"] for team in teams(node.get("swarms", []))}
+    return {
+        "enabled": is_enabled,
+        "trimpath": has_trimpath(os.environ),
+        "running": node["api"] is not None,
+        "teams": members,
+        **BuildCacheIndex(data).count(),
+        "traffic": node.get("compiled"),
+        "problems": list(_problems(node, data, has_team=bool(members))) if is_enabled else [],
+    }
+
+
+def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str]:
+    """Yield the reasons why an enabled cache shares less than the user expects, each with a hint if there is one."""
+    from p2pmods.cli.service.activation import start_hint
+
+    mesh = node["mesh"]
+    if not has_team:
+        yield (
+            "compiled packages are shared only within a team, and this machine is in none\n"
+            f"hint: create one with `{suggest('team create NAME')}`, or join one with `{suggest('join INVITE')}`"
+        )
+    if node["api"] is None:
+        yield f"nothing is shared while the node is not running\nhint: {start_hint(data)}"
+    elif mesh["state"] == "off":
+        yield f"peer sharing is off\nhint: run `{suggest('doctor')}` to see why"
+    elif mesh["state"] == "paused":
+        yield f"uploads are paused\nhint: resume them with `{suggest('resume')}`"
+    elif reason := mesh.get("reluctance"):
+        yield f"uploads are suspended: {printable(reason)}"
+    if node["api"] is not None and not node["go"]["uses_node"]:
+        yield (
+            f"`go` does not use the node, so only builds under `{suggest('run')}` share packages\n"
+            f"hint: run `{suggest('init')}` to include all builds"
+        )
+
+
+def _format_status(report: BuildCacheStatus) -> list[str]:
+    def amount(counts: PackageCounts) -> str:
+        return f"{plural(counts['packages'], 'package')} ({size(counts['bytes'])})" if counts["packages"] else "none"
+
+    rows = [
+        ("Team", printable(name) + (f" ({plural(members, 'teammate')} online)" if report["running"] else ""))
+        for name, members in report["teams"].items()
+    ]
+    today = f", {report['today']['packages']:,} of them today" if report["taken"]["packages"] else ""
+    rows += [("From teammates", amount(report["taken"]) + today), ("Compiled here", amount(report["own"]))]
+    if (traffic := report["traffic"]) is not None:
+        rows.append(("Uploaded", f"{amount(traffic['given'])} since the node started"))
+    notes = [line for problem in report["problems"] for line in f"warning: {problem}".splitlines()]
+    if not report["trimpath"]:
+        notes.append(_trimpath_hint(is_overridden=has_trimpath({**os.environ, "GOFLAGS": ""})))
+    return [_enabled_text(trimpath=report["trimpath"]), "", *table(rows, indent="  "), *(notes and ["", *notes])]
+
+
+def _enabled_text(*, trimpath: bool) -> str:
+    scope = "and dependencies" if trimpath else "only"
+    return f"The shared build cache is enabled for the standard library {scope}."
+
+
+def _trimpath_hint(*, is_overridden: bool) -> str:
+    """Say how to get -trimpath. `is_overridden` means that Go's env file has it, but the GOFLAGS variable wins."""
+    if is_overridden:
+        return "hint: to share dependencies too, add -trimpath to the GOFLAGS variable in your shell"
+    return f"hint: to share dependencies too, run `{suggest('build-cache on --trimpath')}`"
+
+
+def turn_on(data: Path, rollback: Rollback, *, trimpath: bool) -> None:
+    """Enable sharing without printing or asking, and add -trimpath to Go's env file if requested and missing.
+
+    Raises UserError.
+    """
+    edit = plan_trimpath(os.environ) if trimpath and not has_trimpath({**os.environ, "GOFLAGS": ""}) else None
+    if is_on(data) and edit is None:
+        return
+    try:
+        if edit is None:
+            rollback.keep_file(data / FILE_NAME)
+        else:
+            rollback.keep_go_file(Path(edit.file), records=[data / FILE_NAME])
+        enable(data, trimpath=edit is not None, edit=edit)  # First, so that `off` can undo the edit after a crash.
+    except OSError as error:
+        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+    if edit is not None:
+        add_trimpath(edit, os.environ)
+
+
+def undo(data: Path) -> str:
+    """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
+    from p2pmods.builds.buildcache.index import BuildCacheIndex
+    from p2pmods.builds.projects.build_processes import caches_in_use
+
+    if added_trimpath := wrote_trimpath(data):
+        remove_trimpath(goflags_edit(data), os.environ)
+    try:
+        disable(data)
+    except OSError as error:
+        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+    evicted = BuildCacheIndex(data).evict(0, caches_in_use).evicted
+    removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
+    return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
+
+
+def has_trimpath(environ: Mapping[str, str]) -> bool:
+    """Return whether `go` builds with -trimpath in this environment, so that dependencies are shared too."""
+    return GoCommand(Path(), (), environ).is_set("trimpath")

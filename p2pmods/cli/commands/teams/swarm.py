@@ -1,0 +1,435 @@
+"""`p2pmods swarm …`: manage the teams that a node is in, and its membership of the public swarm.
+
+A running node applies each change at once and saves it. If no node is running, the change is saved for the next
+start.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+from p2pmods.base.errors import UsageError, UserError, printable, problem_of
+from p2pmods.base.problems import HINT, Problem
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.cli.client.control_api import NodeRefused, RunningNode
+from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
+from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.commands.teams import team
+from p2pmods.cli.commands.teams.team_plan import exposure_lines, require_valid_ticket, team_to_create, team_to_join
+from p2pmods.cli.go.editor import ADDED_FILE, Stage, apply, read_added, read_state
+from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
+from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
+from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
+from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.service.lifecycle import follow_strict_mode
+from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, require_yes, table
+from p2pmods.config.broken_files import is_tolerated, read_or_tolerate
+from p2pmods.config.joined_swarms import (
+    FILE_NAME,
+    MAX_ADDRESSES,
+    Memberships,
+    PrivateSwarm,
+    format_invite,
+    read_joined_swarms,
+)
+from p2pmods.config.machine_labels import node_label, read_names
+from p2pmods.config.setup_record import strict_token
+from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
+from p2pmods.config.values import parse_peers
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.team_health import access_problem
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from p2pmods.base.reports.mesh import InviteReport, SwarmReport, SwarmsReport
+    from p2pmods.base.reports.rotation import OfflineMember, RotationReport
+
+MAX_OFFLINE_SHOWN: Final = 30
+JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
+
+
+def create(name: str, data: Path | None, private: str | None) -> None:
+    """Create a team, or reuse the existing one of that name, and print its invite as the last line on stdout.
+
+    `private` has the patterns of the module paths that the team shares. If it is None, a new team takes them from
+    GOPRIVATE and an existing team keeps its own.
+    """
+    directory = data_directory(data)
+    existing = read_joined_swarms(directory)
+    swarm, notes = team_to_create(directory, name, private)
+    joined = _join(directory, swarm)
+    if name not in existing:
+        echo(f"Created team {name}.")
+    else:
+        echo(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
+    print_messages(filter(None, [joined.problem]))
+    _print_shared_patterns(directory, swarm, [*notes, *joined.notes])
+    if private is not None:
+        _update_go_settings(directory)
+    if swarm.team_id:
+        invite(name, data)
+    else:
+        _print_invite(directory, replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
+
+
+def update_patterns(directory: Path, swarm: PrivateSwarm, *, skip_confirmation: bool) -> None:
+    """Save a team whose private patterns have changed, and make Go's settings follow."""
+    _print_shared_patterns(directory, swarm, [])
+    require_yes(skip=skip_confirmation)
+    print_messages(_join(directory, swarm).notes)
+    _update_go_settings(directory)
+
+
+def _print_invite(directory: Path, swarm: PrivateSwarm) -> None:
+    """Print the command that sets up a teammate like this machine: `join` leaves the public swarm too."""
+    command = "join" if Memberships.read(directory).public_choice is False else "swarm join"
+    echo("Teammates join with the command below. Anyone who has this invite can join, so keep it secret:")
+    print(f"p2pmods {command} {format_invite(swarm)}", flush=True)  # Never wrap the invite.
+
+
+def invite(name: str, data: Path | None) -> None:
+    """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
+    swarm, problem = _require_team(data_directory(data), name)
+    if swarm.team_id:
+        team.invite(name, data, None, None, ())
+        return
+    print_messages(filter(None, [problem]))
+    _print_invite(data_directory(data), swarm)
+
+
+def _require_team(directory: Path, name: str) -> tuple[PrivateSwarm, str | None]:
+    """Like `_find_team`, but raise UserError if the node is not in the team."""
+    swarm, problem = _find_team(directory, name)
+    if swarm is None:
+        raise UserError(
+            f"this node is not in a team named {printable(name)}\n"
+            f"hint: list your teams with `{suggest('swarm list')}`, "
+            f"or create one with `{suggest('team create NAME')}`"
+        )
+    return swarm, problem
+
+
+def _find_team(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
+    """Return the team with this node's addresses, or None if the node is not in it.
+
+    The second result is a message if the node is not currently connected to the team.
+    """
+    with connect_to_node(directory) as node:
+        response: InviteReport = node.get(f"swarms/{quote(name, safe='')}")
+        if "swarm" not in response:
+            raise NodeTooOld
+    swarm = None if response["swarm"] is None else PrivateSwarm.from_json(response["swarm"])
+    return swarm, _not_connected_message(response["problem"], node)
+
+
+def _not_connected_message(problem: str | None, node: object) -> str | None:
+    is_running = isinstance(node, RunningNode)
+    if problem is None:
+        if is_running:
+            return None
+        return f"p2pmods is not running. It will connect to the team when it starts.{HINT}{start_hint()}"
+    state = "is not connected" if is_running else "will not connect"
+    return f"warning: the node {state} to the team: {problem}"
+
+
+def rotate(name: str, data: Path | None, without: Sequence[str] | str | None, *, online_only: bool = False) -> None:
+    """Change a team's secret, send it to the online teammates, list the offline ones and print the new invite.
+
+    `without` has the names or IDs of the teammates who must not get the new secret. If `online_only` is set,
+    the offline teammates do not get it either.
+    """
+    prefixes = [prefix.strip().lower() for prefix in ([without] if isinstance(without, str) else without or ())]
+    if not all(prefixes):
+        raise UsageError(f"--without is empty\nhint: pass a name or a node ID, as shown by `{suggest('swarm list')}`")
+    directory = data_directory(data)
+    with connect_to_node(directory) as node:
+        if not isinstance(node, RunningNode):
+            raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
+        if len(prefixes) > 1 and not any("offline" in swarm for swarm in node.get("swarms")["swarms"]):
+            _require_team(directory, name)
+            raise NodeTooOld
+        # An older node accepts only a single prefix.
+        body = {"without": prefixes if len(prefixes) > 1 else next(iter(prefixes), None), "online_only": online_only}
+        response: RotationReport = node.post(f"rotate/{quote(name, safe='')}", body)
+    _print_rotation(name, response, read_names(directory))
+    if online_only or "offline" not in response:
+        echo("Offline teammates cannot connect until they join again with the new invite.")
+    invite(name, data)
+
+
+def _print_rotation(name: str, response: RotationReport, names: Mapping[str, str]) -> None:
+    offline = response.get("offline", [])
+    for member in response.get("revoked") or filter(None, [response["out"]]):
+        echo(f"Revoked {node_label(member, names)}.")
+    delivered = sorted(node_label(member, names) for member, problem in response["told"].items() if problem is None)
+    echo(f"Changed the secret of team {name} and sent it to {plural(len(delivered), 'online teammate')}.")
+    for label in delivered:
+        echo(f"  {label}")
+    for member, problem in response["told"].items():
+        if problem is not None:
+            echo(f"warning: {node_label(member, names)} did not get the new secret: {printable(problem)}")
+    if offline:
+        echo(f"{plural(len(offline), 'offline teammate')} will get it after reconnecting:")
+        print_messages(table([(_label(m, names), f"last seen {ago(m['last_seen'])}") for m in offline], indent="  "))
+    if delivered or offline:
+        command = suggest(f"swarm rotate {name} --without ID")
+        echo(f"hint: if one of these machines is lost or unknown to you, revoke it now with `{command}`")
+
+
+def _label(member: OfflineMember, names: Mapping[str, str]) -> str:
+    """Return the label of a member, which this node may know only from a teammate's roster."""
+    node = member["node_id"]
+    return node_label(node, {node: names.get(node) or printable(member["name"] or "")})
+
+
+def join(invite_text: str, data: Path | None) -> None:
+    """Join the team of a pasted invite, and print whether any teammate is online. `public` needs no invite."""
+    if invite_text.strip().lower() == PUBLIC:
+        _join_public(data_directory(data))
+        return
+    directory = data_directory(data)
+    swarm = team_to_join(directory, invite_text)
+    old = read_joined_swarms(directory).get(swarm.name)
+    joined = _join(directory, swarm)
+    try:
+        report = _wait_for_members(directory, swarm.name, 0 if joined.problem else JOIN_TIMEOUT)
+    except UserError:
+        if old is None:
+            with connect_to_node(directory) as node:
+                node.delete(f"swarms/{swarm.name}")
+        raise
+    members = 0 if report is None else report["members"]
+    if report and "membership" in report and (pending := access_problem(swarm.name, report["membership"])):
+        advice = pending.hint
+        print_messages([f"Saved the invite to team {swarm.name}.", *filter(None, [joined.problem])])
+        if load_settings({"data": str(directory)}, show_notices=False).sumdb is None:
+            advice = "turn on the checksum database; until then, this node cannot join, and no policy will arrive"
+    elif joined.problem is not None:
+        advice = ""
+        print_messages([f"Joined team {swarm.name}.", joined.problem])
+    elif members:
+        advice = f"build with `{suggest('run -- go build ./...')}` to download modules from your teammates"
+        echo(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
+    else:
+        advice = "check that p2pmods is running on the machine that created the invite"
+        echo(f"Joined team {swarm.name}, but no teammate is online yet.")
+    _print_shared_patterns(directory, swarm, joined.notes)
+    _update_go_settings(directory)
+    print_messages(hint_lines(advice))
+
+
+def _join_public(directory: Path) -> None:
+    if _is_member(directory, PUBLIC):
+        echo("This node is already in the public swarm.")
+        return
+    with connect_to_node(directory) as node:
+        try:
+            response = node.post("swarms", {"name": PUBLIC})
+        except NodeRefused as error:
+            if error.status == HTTPStatus.BAD_REQUEST:
+                raise NodeTooOld from error
+            raise
+    echo("Joined the public swarm. This node shares public modules with any p2pmods node on its network.")
+    if response["problem"] is not None:
+        print_messages([f"warning: peer sharing is off: {response['problem']}"])
+
+
+def _leave_public(directory: Path) -> None:
+    with connect_to_node(directory) as node:
+        has_left = node.delete(f"swarms/{PUBLIC}")["left"]
+        remaining = [swarm["name"] for swarm in node.get("swarms")["swarms"]]
+        if PUBLIC in remaining:
+            raise NodeTooOld
+    if not has_left:
+        echo("This node is not in the public swarm.")
+    elif remaining:
+        echo("Left the public swarm. This node now shares modules only with its teammates.")
+    else:
+        echo("Left the public swarm. This node is in no team, so it now has no peers.")
+        echo(f"hint: create a team with `{suggest('team create NAME')}`, or run `{suggest('swarm join public')}`")
+
+
+def _is_member(directory: Path, name: str) -> bool:
+    return any(swarm["name"] == name for swarm in _swarm_reports(directory))
+
+
+def _update_go_settings(directory: Path) -> None:
+    """Make Go's settings follow the node's teams. A failure is only a warning, because the teams have changed."""
+    teams = team_paths(directory)
+    if is_tolerated("config.toml", "service.json"):  # The `swarm` setting there may have a team with private paths.
+        echo(f"Go's settings are unchanged.\nhint: repair the file, then run `{suggest('init')}`")
+        return
+    private = teams.private_patterns()
+    if not (private or any(read_added(directory).values()) or strict_token(directory)) or not find_go(os.environ):
+        return
+    print_messages(override_warnings(private, os.environ))
+    try:
+        config = load_settings({"data": str(directory)}, show_notices=False)
+        change = plan_for_teams(config, read_state(directory, os.environ), teams)
+        with Rollback() as rollback:
+            apply(change, rollback, os.environ)
+    except UserError as error:
+        cause, advice, _ = problem_of(error)
+        if missing := subtract_patterns(private, Patterns(GoSettings(os.environ).get("GOPRIVATE"))):
+            advice = f"add {missing} to GOPRIVATE, so that `go` does not send these paths to public servers"
+        print_messages([Problem(f"warning: failed to update Go's settings: {cause}", advice)])
+        return
+    print_messages(describe_private_edits(change))
+    for edit in change.edits:
+        if edit.stage is Stage.PROXY:
+            echo(f"Ran `{redacted_command(edit, config)}`, because no team needs strict mode anymore.")
+            follow_strict_mode(directory)
+
+
+def _print_shared_patterns(directory: Path, swarm: PrivateSwarm, notes: list[str]) -> None:
+    if swarm.patterns:
+        echo(f"Private modules shared within the team only: {swarm.patterns}")
+    if swarm.all_patterns:
+        for line in exposure_lines(load_settings({"data": str(directory)}, show_notices=False), swarm):
+            echo(line)
+    print_messages(dict.fromkeys(notes))
+
+
+@dataclass(frozen=True, slots=True)
+class _JoinResult:
+    """The node's response to joining a team.
+
+    `addresses` are where teammates can reach this node. `problem` explains why it is not connected to the team yet,
+    if it is not. `notes` explain which of the team's patterns share nothing on this node.
+    """
+
+    addresses: list[str]
+    problem: str | None
+    notes: list[str]
+
+
+def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
+    with connect_to_node(directory) as node:
+        if swarm.patterns and "patterns" not in node.get("swarms"):
+            raise NodeTooOld
+        if swarm.team_id:
+            node.get("teams")  # An older node would take the ticket's placeholder for a secret.
+        response = node.post("swarms", swarm.to_json())
+    return _JoinResult(
+        response["addresses"], _not_connected_message(response["problem"], node), response.get("notes", [])
+    )
+
+
+def _wait_for_members(directory: Path, name: str, timeout: float) -> SwarmReport | None:
+    """Wait for a teammate to connect, and return the team's report. Raises UserError if the invite is not valid."""
+    deadline = time.monotonic() + timeout
+    while True:
+        report = next((entry for entry in _swarm_reports(directory) if entry["name"] == name), None)
+        is_over = time.monotonic() >= deadline or bool(report and report["members"])
+        if report and report.get("is_secret_stale"):
+            raise UserError(
+                f"cannot join team {name}: the invite has expired because the team's secret was rotated\n"
+                f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {name}` prints"
+            )
+        if report and "membership" in report and (is_over or report["membership"]["state"] == "refused"):
+            require_valid_ticket(name, report["membership"])
+        if is_over:
+            return report
+        time.sleep(0.1)
+
+
+def _swarm_reports(directory: Path) -> list[SwarmReport]:
+    """Return the `swarms` part of `status --json`."""
+    with connect_to_node(directory) as node:
+        return list(node.get("swarms")["swarms"])
+
+
+def show(data: Path | None, *, as_json: bool) -> None:
+    """Print the swarms."""
+    directory = data_directory(data)
+    read_or_tolerate(read_joined_swarms, directory)  # A running node would not notice that the file is broken.
+    found = _swarm_reports(directory)
+    if as_json:
+        report: SwarmsReport = {"swarms": found}
+        echo_json(report)
+        return
+    if not found:
+        echo("This node is not in any swarm.")
+        echo(f"hint: create a team with `{suggest('team create NAME')}`")
+        return
+    for line in _listing(found, read_names(directory)):
+        echo(line)
+
+
+def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
+    """Tabulate the swarms, their online peers and their offline teammates. Older nodes report only the swarms."""
+    rows = [
+        (
+            printable(swarm["name"]),
+            "public" if swarm["name"] == PUBLIC else "team",
+            f"{swarm['members']:,}",
+            printable(swarm["address"] or "not connected"),
+            printable(swarm.get("patterns") or "-", MAX_PATTERNS_LENGTH),
+        )
+        for swarm in swarms
+    ]
+    online = [
+        (node_label(node["node_id"], names), printable(swarm["name"]), printable(node["address"] or "-"))
+        for swarm in swarms
+        for node in swarm.get("nodes", [])
+    ]
+    lines = table([("SWARM", "TYPE", "PEERS ONLINE", "LOCAL ADDRESS", "PRIVATE MODULES"), *rows])
+    if online:
+        lines += ["", *table([("PEER (NODE ID)", "SWARM", "ADDRESS"), *online])]
+    offline = [
+        (_label(member, names), printable(swarm["name"]), ago(member["last_seen"]))
+        for swarm in swarms
+        for member in swarm.get("offline", [])
+    ]
+    if offline:
+        lines += ["", *table([("OFFLINE TEAMMATE (NODE ID)", "SWARM", "LAST SEEN"), *offline[:MAX_OFFLINE_SHOWN]])]
+    if len(offline) > MAX_OFFLINE_SHOWN:  # Each CI job with a fresh data directory leaves one behind.
+        lines.append(f"and {len(offline) - MAX_OFFLINE_SHOWN:,} more, which `{suggest('swarm list --json')}` shows")
+    for name in (printable(swarm["name"]) for swarm in swarms if swarm.get("is_secret_stale")):
+        lines += [
+            "",
+            f"warning: the secret of team {name} was rotated, and this node did not get the new one",
+            f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {name}` prints",
+        ]
+    return lines
+
+
+def leave(name: str, data: Path | None) -> None:
+    """Leave a team or the public swarm. Raises UserError if the node has not joined that team."""
+    directory = data_directory(data)
+    saved = read_or_tolerate(read_joined_swarms, directory)
+    if name == PUBLIC:
+        _leave_public(directory)
+        return
+    # A node that was running before the file broke still knows its teams.
+    is_known = saved is not None or _is_member(directory, name)
+    with connect_to_node(directory) as node:
+        has_left = (saved is None or name in saved) and node.delete(f"swarms/{quote(name, safe='')}")["left"]
+    if not has_left:
+        raise UserError(
+            f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
+            f"hint: list your teams with `{suggest('swarm list')}`; if this one comes from the `swarm` setting, "
+            "change the setting instead"
+        )
+    if saved is None:
+        echo(f"Replaced {FILE_NAME}, and kept the broken file as a backup in {directory}.")
+    if not is_known:
+        # Any of these patterns may belong to another team, so no later change of teams may remove them.
+        (directory / ADDED_FILE).unlink(missing_ok=True)
+        echo(f"Left team {printable(name)} and any other team in that file. Their paths stay in GOPRIVATE.")
+        echo(f"hint: join the other teams again with `{suggest('join INVITE')}`")
+        return
+    echo(f"Left team {name} and deleted its secret.")
+    _update_go_settings(directory)
+    if _is_member(directory, name):
+        echo("warning: the node is still in the team")
+        echo(f"hint: if the `swarm` setting has the team, run `{suggest('config unset swarm')}`")

@@ -1,0 +1,140 @@
+"""`p2pmods team policy …`: print or replace a team's policy, and accept its new private paths."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from p2pmods.base.errors import UserError, printable, printable_problem
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.commands.teams.policy_file import print_difference, print_policy, read_policy_file, restore_lines
+from p2pmods.cli.commands.teams.team import (
+    administered_team,
+    labels,
+    print_delivery,
+    print_last_contact,
+    require_admin,
+)
+from p2pmods.cli.commands.teams.team_plan import choose_team, team_to_accept
+from p2pmods.cli.go.team_pattern_check import reject_public_patterns
+from p2pmods.cli.terminal.output import echo, echo_err, plural, print_messages, require_yes, table, warn
+from p2pmods.config.joined_swarms import no_administrator_error, read_memberships
+from p2pmods.config.rule_warnings import rule_warnings
+from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.team_policy import parse_policy
+from p2pmods.node.control.team_health import membership_problems
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.base.reports.team import DeniedNeeds, TeamReport
+    from p2pmods.config.team_policy import TeamPolicy
+    from p2pmods.go.gomod.patterns import Patterns
+
+
+def show(name: str | None, data: Path | None) -> None:
+    """Print the policy on stdout, in a form that `set` accepts. Everything else goes to stderr."""
+    directory = data_directory(data)
+    team = choose_team(directory, name)
+    with connect_to_node(directory) as node:
+        report: TeamReport = node.get(f"teams/{team.name}")
+    if (membership := report["membership"]) is None:
+        raise no_administrator_error(team.name)
+    problems = list(membership_problems(team.name, membership))
+    if membership["policy"] is None:
+        raise UserError(f"there is no policy yet: {next(iter(problems), 'the saved one is unreadable')}")
+    text = report.get("policy_text", "")
+    state = "is" if text.strip() else "is empty. It was"
+    echo_err(f"The policy of team {team.name} {state} set by {printable(membership['policy']['author'])}.")
+    print_policy(text)
+    for problem in problems:
+        warn(str(problem))
+
+
+def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
+    """Replace the policy with `file`, after showing the difference and the projects that it affects."""
+    text = read_policy_file(file)
+    directory = data_directory(data)
+    with administered_team(name, data) as (node, report):
+        require_admin(report, "set the policy")
+        route, old = f"teams/{report['name']}", report.get("policy_text", "")
+        text = restore_lines(text, old)
+        policy = _parse(text, file)
+        membership = report["membership"]
+        if text == old and not (membership and (membership["policy_problem"] or membership.get("policy_conflict"))):
+            echo("The team already has this policy.")
+            return
+        added = subtract_patterns(policy.private, parse_policy(old).private)
+        reject_public_patterns(directory, added, os.environ)
+        print_difference(old, text, file)
+        config = load_settings({"data": str(directory)}, show_notices=False)
+        for warning in rule_warnings(replace(config, deny=policy.deny, allow=policy.allow)):
+            warn(str(warning))
+        _print_denied(node.post(route, {"action": "preview_policy", "text": text})["denied"], report)
+        _warn_of_ci_values(added, report)
+        print_last_contact(report)
+        require_yes(skip=skip_confirmation)
+        told = node.post(route, {"action": "set_policy", "text": text, "replaced": old})["told"]
+    echo(f"Set the policy of team {report['name']}.")
+    print_delivery("The policy", told, report)
+    if added:
+        accept_command = suggest("team policy accept")
+        print_messages([f"hint: to share {added}, run `{accept_command}` on each machine, including this one"])
+
+
+def _parse(text: str, file: Path) -> TeamPolicy:
+    try:
+        return parse_policy(text)
+    except ValueError as error:
+        raise UserError(f"invalid policy in {printable(str(file))}: {printable_problem(str(error))}") from error
+
+
+def _warn_of_ci_values(added: Patterns, report: TeamReport) -> None:
+    """Warn that a CI value contains the private paths that the team shared when it was created."""
+    if added and (values := [printable(item["label"]) for item in report["invites"] if item["label"]]):
+        warn(
+            f"jobs cannot download {added} with a CI value that was created without it: {', '.join(values)}\n"
+            f"hint: to replace one, run `{suggest('team remove LABEL')}` and `{suggest('team invite --ci LABEL')}`"
+        )
+
+
+def _print_denied(denied: list[DeniedNeeds], report: TeamReport) -> None:
+    if not denied:
+        echo("\nNo known project in the team needs a version that this policy denies.")
+        return
+    echo(f"\nProjects on {plural(len(denied), 'machine')} need versions that this policy denies:")
+    names = labels(report)
+    rows = [
+        (
+            names.get(item["node_id"], item["node_id"]),
+            ", ".join(item["versions"]) + f" and {more:,} more" * (more > 0),
+        )
+        for item in denied
+        for more in [item["count"] - len(item["versions"])]
+    ]
+    print_messages(table(sorted(rows), indent="  "))
+
+
+def accept(name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
+    """Treat the policy's new private paths as private on this machine, as if they had been in its invite."""
+    directory = data_directory(data)
+    old = choose_team(directory, name)
+    new, flags = team_to_accept(directory, old), {"data": str(directory)}
+    if not (added := subtract_patterns(new.all_patterns, old.all_patterns)):
+        echo(f"The policy of team {old.name} has no private paths that this machine has not accepted.")
+        return
+    print_messages([f"Modules under {added} will be private, so the checksum database will not verify them."])
+    if read_setup_record(directory) is None:  # Go's settings do not use the node, and this must not change that.
+        from p2pmods.cli.commands.teams.swarm import update_patterns
+
+        update_patterns(directory, new, skip_confirmation=skip_confirmation)
+        return
+    from p2pmods.cli.commands.machine.init import init
+    from p2pmods.cli.commands.machine.init_plan import Request
+
+    is_public = read_memberships(load_settings(flags, show_notices=False)).public
+    init(Request(flags, accepted=new, public=is_public, build_cache=False), skip_confirmation=skip_confirmation)

@@ -1,0 +1,253 @@
+"""Tests that `status`, `peers`, `offered` and `doctor` tell the truth about the node, `go` and every swarm."""
+
+from __future__ import annotations
+
+import json
+import socket
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.cli.client.control_api import http_request
+from p2pmods.cli.commands.health.status import format_status, next_step
+from p2pmods.cli.commands.sharing.peers_offered_pause import format_offered, format_peers
+from p2pmods.cli.report.status_summary import summary_lines
+from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values import Address
+from p2pmods.node.control.health import attention, find_problems
+from p2pmods.node.control.store_reports import status_report
+from p2pmods.node.control.verdict import go_report, verdict
+from p2pmods.store.store import StoreStatistics
+from tests.cli.commands.sharing.test_mesh_commands import MESH_ENV, Cluster
+from tests.cli.reports import row, squeezed
+from tests.cli.runner import p2pmods_in_process
+from tests.cli.world import GREET, World, read_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+API = "http://127.0.0.1:3070"
+EVIL = "\x1b]0;owned\x07"
+NO_TRAFFIC = {"files": 0, "bytes": 0}
+MESH = {"state": "on", "problem": None, "swarm": "public", "database": "sum.test", "role": "director", "offered": 0}
+PUBLIC = {"name": "public", "members": 1, "address": "10.0.0.5:3071", "patterns": ""}
+ANN = {"node_id": "annannann", "name": "ann", "address": "10.0.1.7"}
+OFFICE = {"name": "office", "members": 1, "nodes": [ANN], "address": "10.0.0.5:3072", "patterns": "corp.example"}
+EVE = {
+    "node_id": "eveeveeve",
+    "name": "eve",
+    "address": "10.0.0.6:3071",
+    "state": "alive",
+    "swarm": "public",
+    "rtt_ms": 1.0,
+    "given": NO_TRAFFIC,
+    "received": NO_TRAFFIC,
+}
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+def running(**changes: Any) -> Any:
+    """Return the status of a node that is in the public swarm and a team, with only the keys of an older node."""
+    report: Any = status_report(StoreStatistics(), 0, None)
+    del report["all_peers"], report["saved_today"]
+    report |= {"api": API, "node_id": "n", "upstream": {"state": "online"}, "mesh": MESH, "peers": [EVE]}
+    report |= {"swarms": [PUBLIC, OFFICE], "go": {"set_up": True, "uses_node": True, "strict": True}, **changes}
+    return report | {"verdict": verdict(report, attention(find_problems(report)))}
+
+
+def summary(report: Any) -> list[str]:
+    return summary_lines(report, "", bypasses_teams=False)
+
+
+def test_summary_starts_with_the_verdict_and_tells_teammates_from_other_peers() -> None:
+    counts = {"packages": 362, "bytes": 10**8}
+    saved = {"peers": {"files": 9, "bytes": 64 * 10**6}, "cache": NO_TRAFFIC}
+    lines = summary(running(saved_today=saved, build_cache={"own": counts, "taken": counts, "today": counts}))
+    text = "\n".join(lines)
+    assert lines[0] == "p2pmods is running, and `go` uses it."
+    assert row(text, "Team") == "office: 1 teammate online (ann)"
+    assert row(text, "LAN").startswith("open")
+    assert row(text, "LAN").endswith("1 other peer online (eve)")
+    assert row(text, "Private modules").startswith("corp.example")
+    assert row(text, "Saved today") == "64 MB of downloads (from peers) and 362 compiled packages from teammates"
+    closed = running(swarms=[OFFICE], mesh={**MESH, "swarm": "office"}, peers=[])
+    assert row("\n".join(summary(closed)), "LAN").startswith("closed")
+
+
+def test_a_server_behind_an_ingress_needs_no_local_go_command(tmp_path: Path) -> None:
+    unused = {"swarms": [PUBLIC], "go": {"set_up": False, "uses_node": False, "strict": False}}
+    assert not running(**unused, serves_remote=False)["verdict"]["ok"]
+    server = running(**unused, serves_remote=True)
+    assert server["verdict"]["ok"]
+    assert "other machines" in server["verdict"]["text"]
+    assert next_step(server, tmp_path) == ""
+
+
+def test_summary_stays_short_however_much_is_wrong_and_escapes_external_text() -> None:
+    failure = {"at": time.time(), "name": EVIL, "hint": "", "verdict": "not found", "tried": [[EVIL, EVIL]]}
+    team = {**OFFICE, "name": EVIL, "members": 0, "patterns": EVIL, "nodes": [{**ANN, "name": EVIL}]}
+    report = running(
+        alarms=[{"text": EVIL, "since": 0}] * 9,
+        trouble=EVIL,
+        peer=EVIL,
+        swarms=[PUBLIC, {**team, "unreached": [{"address": EVIL, "reason": EVIL}]}],
+        sumdb={"name": "s", "state": "ok", "tree": 5, "records": 1, "problem": EVIL},
+        failures=[{**failure, "advice": f"run {EVIL}"}] * 2,
+    )
+    lines, verbose = summary(report), format_status(report, Path("data"))
+    assert lines[0] == "p2pmods is running, but 5 things need attention."
+    assert len(lines) <= 15
+    assert "9 security alarms" in lines[-5]
+    assert "3 more problems" in lines[-1]
+    assert "\x1b" not in "\n".join(lines + verbose)
+    assert "Alarms (9)" in verbose
+    assert len([line for line in verbose if "hint: run \\x1b" in line]) == 1, "Repeated advice is shown once."
+
+
+@pytest.mark.parametrize(
+    ("goproxy", "api", "uses_node", "strict"),
+    [
+        (f"{API}|https://proxy.example", API, True, False),
+        ("http://localhost:3070/token", API, True, True),
+        (f"{API}/token", None, True, True),
+        (f"https://proxy.example,{API}", API, False, False),
+        (API, "http://127.0.0.1:4000", False, False),
+        ("http://[", API, False, False),
+        ("", None, False, False),
+    ],
+)
+def test_go_uses_the_node_only_if_goproxy_lists_it_first(
+    home: Path, goproxy: str, api: str | None, uses_node: bool, strict: bool
+) -> None:
+    write_setup_record(home, SetupRecord(API, API, None, "direct", None))
+    go = go_report(home, goproxy, api)
+    assert (go["uses_node"], go["strict"]) == (uses_node, strict)
+    assert running(api=api, go=go)["verdict"]["ok"] == (uses_node and api is not None)
+
+
+def test_stopped_node_is_a_problem_for_strict_mode_unless_it_starts_on_demand() -> None:
+    report = running(api=None)
+    assert "cannot download" in report["verdict"]["attention"][0]["text"]
+    assert running(api=None, starts_on_demand=True)["verdict"]["ok"]
+
+
+def test_older_node_still_lists_its_teammates_and_offers() -> None:
+    text = squeezed("\n".join(format_peers({"mesh": MESH, "peers": [EVE], "swarms": [PUBLIC, OFFICE]}, None)))
+    assert text.index("ann online team office") < text.index("eve online public")
+    assert "too old" in format_offered({"mesh": MESH, "files": [], "bytes": 0})[-1]
+
+
+def test_compiled_packages_appear_in_peers_and_offered() -> None:
+    none, some = {"packages": 0, "bytes": 0}, {"packages": 362, "bytes": 10**8}
+    compiled = {"peers": {EVE["node_id"]: {"given": none, "received": some}}}
+    assert "362 received" in format_peers({"mesh": MESH, "peers": [EVE], "compiled": compiled}, None)[-1]
+    offered = {"mesh": MESH, "files": [], "swarms": ["public", "office"], "private": [], "compiled": some}
+    assert format_offered(offered)[0] == "Offering 362 compiled packages (100 MB) to team office only."
+
+
+@pytest.mark.parametrize(
+    ("used", "limit", "expected"),
+    [
+        (7 * 10**9, 10**10, "7.0 GB of 10 GB (70%)"),
+        (9 * 10**9, 10**10, "9.0 GB of 10 GB (90%; evicting"),
+        (9 * 10**9, None, "9.0 GB"),
+    ],
+)
+def test_status_shows_disk_usage_and_eviction(used: int, limit: int | None, expected: str) -> None:
+    held = status_report(StoreStatistics(modules=1, files=3, bytes=used), None, limit)["held"]
+    assert (held["bytes"], held["limit"]) == (used, limit)
+    line = row("\n".join(format_status(running(held=held), Path("data"))), "Disk usage")
+    assert expected in line
+    assert ("%" in line) == (limit is not None)
+
+
+async def test_fresh_machine_is_pointed_to_a_team_and_left_untouched(world: World) -> None:
+    first, hint = (await world.p2pmods("status")).out.splitlines()
+    assert first == "p2pmods is not set up yet."
+    assert "p2pmods team create" in hint
+    assert "p2pmods join" in hint
+    assert "init" not in hint
+    assert not world.data.exists()
+
+
+def test_status_and_doctor_do_not_start_a_node_through_its_socket(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as held:
+        address = Address(*held.getsockname())
+        monkeypatch.setattr("p2pmods.cli.commands.health.status.held_address", lambda _: address)
+        url, data = f"http://{address}", home / "data"
+        write_setup_record(data, SetupRecord(url, f"{url}/token", None, "direct", "token"))
+        env = {"GOPROXY": f"{url}/token", "P2PMODS_LISTEN": str(address), "P2PMODS_DATA": str(data)}
+        assert p2pmods_in_process("status", env=env).out.startswith("p2pmods starts on demand, and `go` uses it.")
+        doctor = p2pmods_in_process("doctor", env=env)
+        assert doctor.status == 0, doctor.out
+        held.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            held.accept()
+
+
+async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(world: World) -> None:
+    cluster, cache = Cluster(world), world.home / "ann-modules"
+    with ExitStack() as nodes:
+        for name, secret in (("ann", "aa"), ("bob", "bb")):  # Each has a swarm of its own in place of its LAN.
+            env = {**MESH_ENV, "P2PMODS_NAME": name, "P2PMODS_SWARM": f"{name}-lan:{secret * 32}"}
+            env["P2PMODS_MODULE_CACHE"] = str(world.home / f"{name}-modules")
+            node = nodes.enter_context(world.started("up", "--data", cluster.data(name), **env))
+            await trio.to_thread.run_sync(read_until, node, "ready ")
+        created = await cluster.run_text("ann", "swarm", "create", "office", "--private", "corp.example")
+        await cluster.run_text("bob", "swarm", "join", next(w for w in created.split() if w.startswith("office:")))
+        for path in ("corp.example/lib", "other.example/lib"):  # as `go` downloads them while the node runs
+            (directory := cache / "cache" / "download" / path / "@v").mkdir(parents=True)
+            (directory / "v1.0.0.zip").write_bytes(b"zip")
+        await cluster.run_text("ann", "get", str(GREET))
+        await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 2)
+        report = await cluster.wait("bob", "peers", lambda report: any(p["name"] for p in report["all_peers"]))
+        assert [(peer["swarms"], peer["teammate"]) for peer in report["all_peers"]] == [(["office"], True)]
+        assert report["peers"] == [], "The existing key still describes the first swarm."
+        assert "ann online team office" in squeezed(await cluster.run_text("bob", "peers"))
+        assert "office: 1 teammate online (ann)" in await cluster.run_text("bob", "status")
+        doctor = squeezed(await cluster.run_text("bob", "doctor", status=1))
+        assert "✓ Team office: 1 teammate online (ann)" in doctor
+        assert "✗ Team no teammate in bob-lan" in doctor
+        offered = await cluster.run_text("ann", "offered")
+        assert squeezed(row(offered, "corp.example/lib@v1.0.0")) == "zip 3 B team office (private)"
+        assert "other.example" not in offered
+        await cluster.run_text("ann", "pause")
+        assert (await cluster.run_json("ann", "offered"))["private"] == []
+    assert "office (not connected)" in await cluster.run_text("bob", "status")
+
+
+async def test_savings_count_only_avoided_downloads_and_survive_a_restart(world: World) -> None:
+    async def saved_files() -> int:
+        saved = json.loads((await world.p2pmods("status", "--json")).out)["saved_today"]
+        assert saved["peers"] == NO_TRAFFIC
+        return int(saved["cache"]["files"])
+
+    async def download() -> None:
+        url = json.loads((world.data / "node.json").read_text())["api"]
+        status, _ = await trio.to_thread.run_sync(
+            http_request, url, "GET", "/example.com/greet/@v/v1.0.0.zip", {}, None, 30
+        )
+        assert status == 200
+
+    with world.started("up") as node:
+        await trio.to_thread.run_sync(read_until, node, "ready ")
+        for _ in range(2):
+            assert (await world.p2pmods("get", str(GREET))).status == 0
+        await download()
+        assert await saved_files() == 0, "The zip was downloaded once, as it would be without p2pmods."
+        await download()
+        assert await saved_files() == 1
+        assert (await world.p2pmods("stop")).status == 0
+    assert await saved_files() == 1

@@ -1,0 +1,289 @@
+"""Tests `start`, `on`, `off`, `config set`, `clean` and `alarms unfreeze` on a machine that has been set up."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import stat
+import sys
+import time
+import tomllib
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.base.errors import UserError
+from p2pmods.builds.replication.team import read_catalogs, write_catalogs
+from p2pmods.cli.commands.machine import on_off
+from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.service.managers import Background, Systemd
+from p2pmods.cli.service.settings import saved_settings
+from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.protocol.replication.catalogs import ProjectSet
+from p2pmods.protocol.replication.messages import ID_SIZE
+from p2pmods.protocol.replication.needs import Need
+from p2pmods.testing import upstream_faults as faults
+from tests.cli.commands.machine.test_init import machine  # noqa: F401 - a fixture
+from tests.cli.world import COLOR, GREET, NEWER
+from tests.scripts import script
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.cli.commands.machine.test_init import Machine
+
+pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+
+TEAM = ("team", "create", "office", "--private", "git.corp.example")
+LATER = ModuleVersion("example.com/later", "v1.0.0")
+
+
+@pytest.fixture
+def ann(machine: Any) -> Any:  # noqa: F811
+    return machine()
+
+
+async def succeed(user: Machine, *arguments: str, **env: str) -> str:
+    done = await user.run(*arguments, **env)
+    assert done.status == 0, done
+    return done.out + done.err
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("set coldown 7d", "did you mean cooldown?"),
+        ("set cooldown soon", "invalid value 'soon'"),
+        ("set need 2", "signers lists no nodes"),
+        ("set deny example.com", "[[deny]]"),
+        ("set data /elsewhere", "data directory"),
+        ("unset coldown", "did you mean cooldown?"),
+        ("--seed set cooldown 7d", "no flag other than --data"),
+    ],
+)
+async def test_an_invalid_change_leaves_no_file(ann: Machine, arguments: str, message: str) -> None:
+    before = ann.files()
+    done = await ann.run("config", *arguments.split())
+    assert (done.status, message in done.err, ann.files()) == (2, True, before), done
+
+
+async def test_set_repairs_a_file_and_keeps_its_link_and_mode_until_it_has_a_secret(ann: Machine) -> None:
+    file, link = ann.home / "dotfile", ann.data / "config.toml"
+    file.write_text('cooldown = "soon"\n')
+    file.chmod(0o644)
+    ann.data.mkdir()
+    link.symlink_to(file)
+    assert "P2PMODS_COOLDOWN overrides" in await succeed(
+        ann, "config", "set", "cooldown", "7d", P2PMODS_COOLDOWN="1d"
+    )
+    file.write_text(f"{file.read_text()}typo = 1\n")
+    await succeed(ann, "config", "unset", "typo")
+    assert stat.S_IMODE(file.stat().st_mode) == 0o644
+    assert "s3cret-token" not in await succeed(ann, "config", "set", "api_token", "s3cret-token")
+    assert (link.is_symlink(), stat.S_IMODE(file.stat().st_mode)) == (True, 0o600)
+    assert tomllib.loads(file.read_text()) == {"cooldown": "7d", "api_token": "s3cret-token"}
+
+
+async def test_a_new_address_wins_over_the_saved_one_and_a_failed_start_is_undone(ann: Machine) -> None:
+    await ann.set_up(*TEAM)
+    ann.env["P2PMODS_LISTEN"], address = "", free_address()
+    token = read_env_file(ann.goenv)["GOPROXY"].rpartition("/")[2]
+    assert f"running at http://{address}" in await succeed(ann, "config", "set", "listen", address)
+    assert read_env_file(ann.goenv)["GOPROXY"] == f"http://{address}/{token}"
+
+    pid, settings = ann.pid(), (ann.data / "config.toml").read_text()
+    assert "already" in await succeed(ann, "config", "set", "listen", address)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        busy = await ann.run("config", "set", "listen", f"127.0.0.1:{taken.getsockname()[1]}")
+    assert ("in use" in busy.err, ann.pid()) == (True, pid)
+
+    failed = await ann.run("config", "set", "tls_cert", "missing.pem")
+    assert (failed.status, "was not changed" in failed.err) == (1, True)
+    assert (ann.data / "config.toml").read_text() == settings
+    assert ann.pid() is not None
+
+    await succeed(ann, "stop")
+    await succeed(ann, "config", "set", "listen", address := free_address())
+    assert (read_env_file(ann.goenv)["GOPROXY"], ann.pid()) == (f"http://{address}/{token}", None)
+
+
+async def test_start_needs_no_service_and_leaves_go_alone(ann: Machine) -> None:
+    before = ann.goenv.read_bytes()
+    assert "Started the node" in await succeed(ann, "start")
+    pid = ann.pid()
+    assert "already running" in await succeed(ann, "start")
+    assert (ann.pid(), ann.goenv.read_bytes()) == (pid, before)
+    other = await ann.run("start", "--data", str(ann.home / "other"))
+    assert (other.status, "second node" in other.err) == (1, True)
+
+
+@pytest.mark.parametrize("command", [TEAM, ("init",)])
+async def test_on_restores_exactly_what_off_removed(ann: Machine, command: tuple[str, ...]) -> None:
+    original = read_env_file(ann.goenv)
+    await ann.set_up(*command)
+    set_up, record = read_env_file(ann.goenv), (ann.data / "setup.json").read_text()
+    for _ in range(2):
+        await succeed(ann, "off")
+        private = {"GOPRIVATE": "git.corp.example"} if command == TEAM else {}
+        assert read_env_file(ann.goenv) == original | private
+    await succeed(ann, "service", "start")
+    assert ((await ann.run("start")).status, ann.pid()) == (1, None)
+    verdict, hint, *_ = (await succeed(ann, "status")).splitlines()
+    assert (verdict, "p2pmods on`" in hint) == ("p2pmods is off.", True)
+    for _ in range(2):
+        await succeed(ann, "on")
+        assert (read_env_file(ann.goenv), (ann.data / "setup.json").read_text()) == (set_up, record)
+        assert ann.pid() is not None
+    await succeed(ann, "off")
+    await ann.set_up("uninstall")
+    assert (read_env_file(ann.goenv), ann.data.exists()) == (original, False)
+
+
+async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
+    ann: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise UserError("failed")
+
+    await ann.set_up(*TEAM)
+    set_up = read_env_file(ann.goenv)
+    with monkeypatch.context() as patch:
+        for step, command in (("disable_service", "off"), ("ensure_running", "on")):
+            patch.setattr(on_off, step, fail)
+            assert (await ann.run(command)).status == 1
+            assert read_env_file(ann.goenv)["GOPROXY"] == ann.world.upstream.url
+    await succeed(ann, "on")
+    assert read_env_file(ann.goenv) == set_up
+
+
+async def test_off_removes_the_units_and_on_restores_them(
+    ann: Machine, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start_node(_manager: Systemd) -> None:
+        settings = saved_settings()
+        assert settings is not None
+        Background(settings).restart()
+
+    script(home / "bin" / "systemctl", "sys.exit('is-active' in sys.argv)")
+    monkeypatch.setattr(Systemd, "restart", start_node)
+    await ann.set_up("init")
+    units = {path: path.read_text() for path in home.rglob("systemd/user/p2pmods.*")}
+    assert sorted(path.suffix for path in units) == [".service", ".socket"]
+    await succeed(ann, "off")
+    assert (any(path.exists() for path in units), ann.pid()) == (False, None)
+    await succeed(ann, "on")
+    assert {path: path.read_text() for path in units} == units
+
+
+async def test_clean_keeps_what_is_needed_or_irreplaceable(ann: Machine) -> None:
+    await ann.set_up(*TEAM)
+    await succeed(ann, "get", str(COLOR), str(NEWER))
+    await succeed(ann, "get", str(ann.world.project(GREET)))
+    await succeed(ann, "stop")
+    swarm = Swarm("office", read_joined_swarms(ann.data)["office"].secret)
+    catalogs, needed = read_catalogs(ann.data, swarm), ProjectSet.of([Need(f"{NEWER}.zip", size=1)])
+    catalogs.announce(
+        Ed25519PrivateKey.generate(), swarm.discovery_tag, "", {b"x" * ID_SIZE: needed}, [], now=time.time()
+    )
+    write_catalogs(ann.data, swarm, catalogs.members, catalogs.sets)
+
+    async def counts(**env: str) -> list[int]:
+        report = json.loads((await ann.run("clean", "--json", **env)).out)
+        return [report[name]["files"] for name in ("freed", "projects", "team", "irreplaceable")]
+
+    assert await counts(P2PMODS_OFFLINE="true") == [0, 1, 1, 1]
+    assert await counts(P2PMODS_PRIVATE=COLOR.path) == [0, 1, 1, 1]
+    assert await counts() == [1, 1, 1, 0]
+    assert sorted(path.stem for path in ann.data.glob("modules/**/*.zip")) == [GREET.version, NEWER.version]
+
+
+async def test_clean_works_through_the_running_node(ann: Machine) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    assert "(1 module)" in await succeed(ann, "clean")
+    assert not list(ann.data.glob("modules/**/*.zip"))
+    await succeed(ann, "get", str(COLOR))
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_clean_keeps_a_zip_unless_the_upstream_serves_it_now(ann: Machine, is_running: bool) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    if not is_running:
+        await succeed(ann, "stop")
+    upstream = ann.world.upstream
+    served = dict(upstream.files)
+    upstream.remove(COLOR)
+    assert await cleaned(ann) == (0, 1, False)
+    upstream.files.update(served)
+    for fault in (faults.status(500), faults.body(b""), faults.body(b"log in", "text/plain"), faults.login_page()):
+        upstream.fault(".zip", fault)
+        assert await cleaned(ann) == (0, 1, True)
+        upstream.clear_faults()
+    if not is_running:
+        assert await cleaned(ann) == (1, 0, False)
+
+
+@pytest.mark.parametrize("state", ["intact", "damaged", "deleted"])
+async def test_clean_offline_relies_only_on_a_present_copy_in_the_module_cache(ann: Machine, state: str) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    await succeed(ann, "stop")
+    (stored,) = ann.data.glob("modules/**/*.zip")
+    copy = ann.home / "mod" / "cache" / "download" / stored.relative_to(ann.data / "modules")
+    copy.parent.mkdir(parents=True)
+    if state != "deleted":
+        copy.write_bytes(stored.read_bytes() if state == "intact" else stored.read_bytes()[::-1])
+    result = await cleaned(
+        ann, P2PMODS_UPSTREAM=f"http://{free_address()}", P2PMODS_MODULE_CACHE=str(ann.home / "mod")
+    )
+    assert result == ((1, 0, True) if state == "intact" else (0, 1, True))
+
+
+async def test_clean_prints_only_json_when_its_own_requests_fail(ann: Machine) -> None:
+    await ann.set_up("init")
+    await succeed(ann, "get", str(COLOR))
+    await succeed(ann, "stop")
+    ann.world.upstream.fault(".zip", faults.status(500))
+    command = [sys.executable, "-m", "p2pmods", "clean", "--json"]
+    done = await trio.run_process(command, env={**os.environ, **ann.env}, capture_stdout=True)
+    assert json.loads(done.stdout)["offline"]
+
+
+async def cleaned(user: Machine, **env: str) -> tuple[int, int, bool]:
+    """Run `clean`, and return the numbers of freed and irreplaceable zips, and whether it saw an outage."""
+    report = json.loads((await user.run("clean", "--json", **env)).out)
+    return report["freed"]["files"], report["irreplaceable"]["files"], report["offline"]
+
+
+@pytest.mark.parametrize("trust", ["local", "conflicting"])
+async def test_unfreeze_lets_the_node_verify_again_and_keeps_the_evidence(
+    ann: Machine, trust: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = ann.world
+    await ann.set_up("init")
+    await succeed(ann, "get", str(GREET))
+    real, fork = world.log, world.log.fork(3)
+    fork.grow(9)
+    for log in (real, fork):
+        world.log = log
+        world.add(LATER)
+    monkeypatch.setattr(world.upstream, "_sumdb", fork.respond)
+    assert (await ann.run("get", str(LATER))).status
+    evidence = sorted((ann.data / "evidence").iterdir())
+    assert (await ann.run("alarms", "unfreeze")).status == 2, "it asks first"
+    monkeypatch.setattr(world.upstream, "_sumdb", (real if trust == "local" else fork).respond)
+    assert "Restarted" in await succeed(ann, "alarms", "unfreeze", "--trust", trust, "--yes")
+    await succeed(ann, "get", str(LATER))
+    assert (await succeed(ann, "alarms"), sorted((ann.data / "evidence").iterdir())) == ("No alarms.\n", evidence)
+    assert "not frozen" in await succeed(ann, "alarms", "unfreeze")

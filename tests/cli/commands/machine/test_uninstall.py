@@ -1,0 +1,263 @@
+"""Tests that `p2pmods uninstall` removes everything of p2pmods and touches nothing else."""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+import shutil
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.cli.commands.machine.uninstall import program_removal_command
+from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit
+from p2pmods.store.datadir.lifecycle import reason_not_to_delete
+from tests.cli.commands.lifecycle.test_service import SYSTEMCTL
+from tests.cli.runner import p2pmods_in_process
+from tests.cli.world import GREET, World, read_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+@pytest.fixture
+def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """An environment in which `go` keeps its settings in this home directory, and a fake systemd runs services."""
+    unit, programs = home / ".config" / "systemd" / "user" / "p2pmods.service", home / "bin"
+    programs.mkdir()
+    (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
+    (programs / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
+    return {
+        "GOENV": str(home / "goenv"),
+        "GOPROXY": "",
+        "P2PMODS_LISTEN": "127.0.0.1:4444",
+        "HTTPS_PROXY": "http://127.0.0.1:9",
+    }
+
+
+def files_below(home: Path) -> set[str]:
+    ignored = ("bin", "goenv", "go", ".config/go", ".cache", "roaming")
+    found = {str(path.relative_to(home)) for path in home.rglob("*")}
+    return {name for name in found if not name.startswith(ignored) and name != ".config"}
+
+
+@pytest.mark.go
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+async def test_uninstall_leaves_nothing_behind(
+    world: World, env: dict[str, str], home: Path, go_command: Path
+) -> None:
+    Path(env["GOENV"]).write_text("GOPROXY=https://ada:hunter2@corp.example,direct\nGOPRIVATE=mine.example\n")
+    before = Path(env["GOENV"]).read_text()
+    listen = {**env, "P2PMODS_LISTEN": "127.0.0.1:0"}
+    assert (await world.p2pmods("service", "install", **listen)).status == 0
+    created = await world.p2pmods("swarm", "create", "office", "--private", "git.corp.example", **listen)
+    assert "go env -w" in created.out
+    assert (await world.p2pmods("setup", **env)).status == 0
+    assert (await world.p2pmods("get", str(GREET), **listen)).status == 0
+    assert "git.corp.example" in Path(env["GOENV"]).read_text()
+    (home / ".config" / "p2pmods" / "config.toml").write_text("offline = true\n")
+    done = await world.p2pmods("uninstall", "--yes", **env)
+    assert (done.status, done.err) == (0, "")
+    assert "hint: remove the program itself" in done.out.splitlines()[-1]
+    assert "hunter2" not in done.out
+    assert files_below(home) == set()
+    assert sorted(Path(env["GOENV"]).read_text().split()) == sorted(before.split())
+    again = await world.p2pmods("uninstall", **env)
+    assert (again.status, again.out.startswith("Found no ")) == (0, True)
+
+
+async def test_uninstall_without_a_terminal_requires_yes(world: World, home: Path) -> None:
+    assert (await world.p2pmods("get", str(GREET))).status == 0
+    before = files_below(home)
+    unconfirmed = await world.p2pmods("uninstall")
+    assert unconfirmed.status == 2
+    assert f"Data directory  {world.data} (1 module" in unconfirmed.out
+    assert "--yes" in unconfirmed.err
+    assert files_below(home) == before
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def make_data(data: Path) -> Path:
+    """Create a minimal version of the data directory that a node leaves behind."""
+    for name in ("modules", "tmp", "leases"):
+        (data / name).mkdir(parents=True)
+    (data / "identity.key").write_text("")
+    return data
+
+
+@pytest.mark.parametrize(("answer", "status"), [("n\n", 1), ("", 1), ("y\n", 0)])
+def test_uninstall_asks_for_confirmation_on_a_terminal(
+    home: Path, monkeypatch: pytest.MonkeyPatch, answer: str, status: int
+) -> None:
+    data = make_data(home / "data")
+    monkeypatch.setattr(sys, "stdin", Terminal(answer))
+    done = p2pmods_in_process("uninstall", "--data", data)
+    assert (done.status, data.exists()) == (status, bool(status))
+    assert ("nothing was removed" in done.err) == bool(status)
+
+
+@pytest.mark.parametrize(
+    ("others", "reason"),
+    [
+        ({"modules/a.tf": "", "tmp/x": "", "config.toml": ""}, "no node has ever used it"),
+        ({".bashrc": "", "go/go.mod": "", "modules/x": ""}, "it contains unrelated files: .bashrc, go"),
+        (
+            {"thesis.tex": "", "identity.key": ""},
+            "it contains unrelated files: thesis.tex; p2pmods created only identity.key",
+        ),
+    ],
+)
+def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
+    home: Path, others: dict[str, str], reason: str
+) -> None:
+    """For example, P2PMODS_DATA is set to the home directory by mistake."""
+    data = home / "mine"
+    for name, text in others.items():
+        (data / name).parent.mkdir(parents=True, exist_ok=True)
+        (data / name).write_text(text)
+    before = files_below(home)
+    done = p2pmods_in_process("uninstall", "--yes", env={"P2PMODS_DATA": str(data)})
+    assert done.status == 1
+    assert f"did not remove {data} because {reason}" in done.err
+    assert files_below(home) == before
+
+
+def test_files_that_file_managers_and_editors_leave_do_not_protect_the_directory(home: Path) -> None:
+    data = make_data(home / "data")
+    for name in (".DS_Store", "._swarms.json", "Thumbs.db", "Desktop.ini", "config.toml~", ".config.toml.swp"):
+        (data / name).touch()
+    assert (p2pmods_in_process("uninstall", "--yes", "--data", data).status, data.exists()) == (0, False)
+
+
+@pytest.mark.posix("symbolic links")
+def test_a_link_is_not_followed(home: Path) -> None:
+    data = make_data(home / "data")
+    (home / "link").symlink_to(data)
+    assert p2pmods_in_process("uninstall", "--yes", "--data", home / "link").status == 1
+    (data / "modules" / "elsewhere").symlink_to(home)
+    assert p2pmods_in_process("uninstall", "--yes", "--data", data).status == 0
+    assert home.is_dir()
+    assert not data.exists()
+
+
+@pytest.mark.go
+@pytest.mark.posix("a script with a #! line")
+def test_failed_step_does_not_stop_the_rest_and_keeps_the_setup_record(
+    env: dict[str, str], home: Path, go_command: Path
+) -> None:
+    data = make_data(home / "data")
+    env |= {"P2PMODS_DATA": str(data)}
+    Path(env["GOENV"]).write_text("GOPROXY=https://corp.example\n")
+    assert p2pmods_in_process("setup", env=env).status == 0
+    broken = home / "bin" / "go"
+    broken.write_text(f'#!/bin/sh\n[ "$2" = -w ] && exit 1\nexec "{go_command}" "$@"\n')
+    broken.chmod(0o755)
+    done = p2pmods_in_process("uninstall", "--yes", env=env)
+    assert done.status == 1
+    assert "cannot restore your Go settings: `go env -w" in done.err
+    assert str(data / "setup.json") in done.err
+    assert [path.name for path in data.iterdir()] == ["setup.json"]
+    broken.unlink()
+    assert p2pmods_in_process("uninstall", "--yes", env=env).status == 0
+    assert not data.exists()
+    assert Path(env["GOENV"]).read_text() == "GOPROXY=https://corp.example\n"
+
+
+@pytest.mark.go
+def test_go_settings_are_restored_even_without_the_data_directory(
+    env: dict[str, str], home: Path, go_command: Path
+) -> None:
+    env |= {"P2PMODS_DATA": str(home / "data")}
+    Path(env["GOENV"]).write_text("GOPROXY=https://corp.example\n")
+    assert p2pmods_in_process("setup", env=env).status == 0
+    shutil.rmtree(home / "data")
+    assert p2pmods_in_process("uninstall", "--yes", env=env).status == 0
+    assert Path(env["GOENV"]).read_text() == "GOPROXY=https://corp.example\n"
+
+
+@pytest.mark.go
+async def test_uninstall_warns_of_data_that_exists_nowhere_else(world: World, home: Path) -> None:
+    module = home / "lib"
+    module.mkdir()
+    (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
+    published = await world.p2pmods("publish", "v1.2.3", str(module), GOPRIVATE="git.corp.example")
+    assert published.status == 0, published.err
+    (world.data / "evidence" / "x").mkdir()
+    output = (await world.p2pmods("uninstall")).out
+    assert "nowhere else: git.corp.example/lib@v1.2.3\n" in output
+    assert f"evidence for alarms is in {world.data / 'evidence'}\n" in output
+
+
+async def test_uninstall_stops_a_running_node(world: World) -> None:
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        assert (await world.p2pmods("uninstall", "--yes")).status == 0
+        assert await trio.to_thread.run_sync(process.wait, 20) == 0
+    assert not world.data.exists()
+
+
+async def test_node_that_systemd_would_restart_is_left_running(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
+    monkeypatch.setattr("p2pmods.cli.commands.lifecycle.service.find_systemd_unit", lambda _pid: seed)
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        done = await world.p2pmods("uninstall", "--yes")
+        assert done.status == 1
+        assert "systemd would restart the node\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
+        assert "cannot remove the data" in done.err
+        assert process.poll() is None
+        assert (world.data / "identity.key").exists()
+
+
+@pytest.mark.parametrize(
+    ("marker", "expected"),
+    [
+        ("pipx_metadata.json", "pipx uninstall p2pmods"),
+        ("uv-receipt.toml", "uv tool uninstall p2pmods"),
+        ("pyvenv.cfg", f"{sys.executable} -m pip uninstall p2pmods"),
+    ],
+)
+@pytest.mark.posix("rm, and the quotes of sh")
+def test_removal_command_matches_the_installer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: str, expected: str
+) -> None:
+    prefix = tmp_path / "p2pmods"
+    prefix.mkdir()
+    (prefix / marker).write_text("")
+    monkeypatch.setattr(sys, "prefix", str(prefix))
+    monkeypatch.setattr("importlib.util.find_spec", lambda _name: True)
+    assert program_removal_command() == expected
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    monkeypatch.setattr(sys, "executable", "/home/ada/my p2pmods")
+    assert program_removal_command() == "rm '/home/ada/my p2pmods'"
+
+
+def test_line_in_a_shell_startup_file_is_pointed_out(home: Path) -> None:
+    (home / ".bashrc").write_text('alias a=b\neval "$(_P2PMODS_COMPLETE=bash_source p2pmods)"\n')
+    assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_in_process("uninstall").out
+
+
+def test_every_documented_file_belongs_to_the_data_directory(tmp_path: Path) -> None:
+    page = (Path(__file__).parents[4] / "docs" / "reference" / "interfaces.md").read_text("utf-8")
+    table = page[page.index("| `modules/` |") :].partition("\n\n")[0]
+    for row in table.splitlines():
+        for name in re.findall("`([^`/]+)[^`]*`", row.split("|")[1]):
+            (tmp_path / name.lower()).touch()
+    assert (tmp_path / "used.json").exists()
+    assert reason_not_to_delete(tmp_path) is None
