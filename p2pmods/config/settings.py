@@ -273,9 +273,7 @@ class Config:
         default=False,
         option=Flag("--docker", "", "Serve public modules to Docker containers on Linux.", "off"),
         unset="`false`",
-        meaning="If true, the node also serves the containers on Docker's bridge networks on Linux, at the address "
-        "of `docker0` or their own gateway and the port of `listen`. Without a token, they get only public modules "
-        "there, and never the dashboard or the control API.",
+        meaning="If true, the node also [serves containers](../ci.md#on-linux) on Docker's bridge networks on Linux.",
     )
     tls_cert: Path | None = setting(
         values.parse_path_or_off,
@@ -330,9 +328,8 @@ class Config:
         default="off",
         option=Flag("--bucket", "URL", "Read modules from this bucket; a seed also writes to it.", "off"),
         unset="`off`",
-        meaning="The node looks for modules in this object storage bucket after its peers and before the upstream. "
-        "The value is `s3://NAME/PREFIX`, `gs://NAME/PREFIX`, `az://NAME/PREFIX` or `file:///DIRECTORY`, and the "
-        "prefix is optional. It requires the `bucket` extra.",
+        meaning="The node looks for modules in this [bucket](../server.md#keep-modules-in-a-bucket), such as "
+        "`s3://NAME` or `s3://NAME/PREFIX`, after its peers and before the upstream.",
     )
     bucket_write: bool | None = setting(  # None means the same as `seed`.
         values.parse_bool_or_auto,
@@ -482,19 +479,16 @@ class Config:
         _LIST_OF_RULES.format("deny"),
         default=(),
         unset="none",
-        meaning="The node refuses the zips of the versions that these rules match, and hides them from version lists "
-        "and `@latest`. Each rule is a `[[deny]]` table with `module` (patterns as in GOPRIVATE, but ignoring case) "
-        "and optionally `versions` (a range such as `>=v1.2.0 <v1.2.5 || v1.3.1`) and `reason`. The node reloads the "
-        "rules when `config.toml` changes. The environment variable takes patterns, or a TOML list of inline tables.",
+        meaning="The node refuses the zips of the versions that these [rules](#rules) match, and hides them from "
+        "version lists and `@latest`. The environment variable takes patterns, or a TOML list of inline tables.",
     )
     allow: tuple[Rule, ...] = setting(
         parse_rules,
         _LIST_OF_RULES.format("allow"),
         default=(),
         unset="none (everything is allowed)",
-        meaning="If there are any `[[allow]]` rules, the node denies every version that none of them matches, "
-        "including Go toolchains. They have the same keys as `deny` rules, but their patterns are case-sensitive. A "
-        "`deny` rule takes precedence.",
+        meaning="If there are any `[[allow]]` [rules](#rules), the node denies every version that none of them "
+        "matches, including Go toolchains. A `deny` rule takes precedence.",
     )
     swarm: SwarmSetting = setting(
         parse_swarm_setting,

@@ -176,8 +176,8 @@ class RefusedFile:
 class Alarm:
     """A problem that the user needs to investigate.
 
-    `id` is KIND:NAME; see `alarms/kinds.py`. `evidence` is the name of a directory under DATA/evidence, or the names
-    of files there, separated by ", ".
+    `id` is KIND:NAME; see `proxy/alarms/kinds.py`. `evidence` is the name of a directory under DATA/evidence, or the
+    names of files there, separated by ", ".
     """
 
     id: str

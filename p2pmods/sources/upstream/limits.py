@@ -46,7 +46,7 @@ class UpstreamLimits:
     # resolvers have tried twice by then.
     unresponsive_timeout: float = 1.5
     # `response_timeout` and `read_timeout` apply only while no client is waiting (see
-    # `concurrency/waiting_clients.py`). Like the `go` command, clients wait for as long as the host is alive.
+    # `base/concurrency/waiting_clients.py`). Like the `go` command, clients wait for as long as the host is alive.
     response_timeout: float = 60.0  # from sending the request to receiving the response headers
     read_timeout: float = 15.0  # between two reads of a response body
     min_rate: int = 4 << 10  # for all bodies together, so that a slow connection does not cause failures

@@ -10,8 +10,8 @@ A request passes through these layers of `ProxyClient`, from the outside in:
 4. `_exchange_with_auth` repeats the request once with new credentials after a 4xx response.
 5. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
 
-Most timeouts are suspended while a client is waiting (see `concurrency/waiting_clients.py`). That does not apply to
-anonymous requests, which the node makes on behalf of peers.
+Most timeouts are suspended while a client is waiting (see `base/concurrency/waiting_clients.py`). That does not apply
+to anonymous requests, which the node makes on behalf of peers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Read parts of a zip on a proxy with HTTP range requests, for delta downloads (`fetch/delta.py`)."""
+"""Read parts of a zip on a proxy with HTTP range requests, for delta downloads (`proxy/fetch/delta.py`)."""
 
 from __future__ import annotations
 

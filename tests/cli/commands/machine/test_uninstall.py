@@ -254,7 +254,7 @@ def test_line_in_a_shell_startup_file_is_pointed_out(home: Path) -> None:
 
 
 def test_every_documented_file_belongs_to_the_data_directory(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[4] / "docs" / "reference" / "interfaces.md").read_text("utf-8")
+    page = (Path(__file__).parents[4] / "docs" / "internals" / "storage.md").read_text("utf-8")
     table = page[page.index("| `modules/` |") :].partition("\n\n")[0]
     for row in table.splitlines():
         for name in re.findall("`([^`/]+)[^`]*`", row.split("|")[1]):
