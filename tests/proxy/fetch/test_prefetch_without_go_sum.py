@@ -19,7 +19,7 @@ MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in ra
 
 async def wait_requested(world: World, names: Iterable[str]) -> None:
     for name in names:
-        await wait_until(partial(world.asked, name))
+        await wait_until(partial(world.request_count, name))
 
 
 async def get(node: Client, module: ModuleVersion, *kinds: str) -> None:
