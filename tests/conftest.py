@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import shutil
 import signal
@@ -19,6 +18,7 @@ import structlog
 from p2pmods.base import suggested_commands
 from p2pmods.base.concurrency import supervision
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.transfer import streaming_gate
@@ -28,7 +28,7 @@ from tests.clocks import IdleClock
 from tests.world import World, limits_of, open_world
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator, Generator, Iterator
 
 TESTS: Final = Path(__file__).parent
 SIMULATED: Final = (
@@ -211,9 +211,11 @@ def _shuffled_position(item: pytest.Item, seed: int) -> tuple[float, float]:
     return Random(f"{seed} {file}").random(), Random(f"{seed} {item.nodeid}").random()
 
 
-def pytest_collection_finish() -> None:
-    """Keep the garbage collector from scanning the thousands of collected tests over and over."""
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Collect the tests as a node imports its modules. The garbage collector would scan them over and over."""
+    with fast_imports():
+        return (yield)
 
 
 def _ensure_go_on_path() -> None:

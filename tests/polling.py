@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 TIMEOUT: Final = 30.0  # seconds; generous, because a passing test never waits that long
 POLL_INTERVAL: Final = 0.01
+MAX_POLL_INTERVAL: Final = 0.2
 
 
 async def wait_until(
@@ -20,13 +21,16 @@ async def wait_until(
 ) -> Any:
     """Call `condition` until its result is true, and return that result. The condition may be async.
 
-    Fails the test after `timeout` seconds on trio's clock.
+    Fails the test after `timeout` seconds on trio's clock. An async condition usually sends a request, so it is
+    called less often as the wait goes on.
     """
+    longest_interval = max(interval, MAX_POLL_INTERVAL)
     with trio.move_on_after(timeout):
         while True:
             result = condition()
             if inspect.isawaitable(result):
                 result = await result
+                interval = min(interval * 1.2, longest_interval)
             if result:
                 return result
             await trio.sleep(interval)

@@ -102,7 +102,8 @@ class Client:
 
     async def alive(self) -> set[str]:
         """Return the IDs of the other directors that this node considers alive."""
-        return {peer["node_id"] for peer in (await self.status())["peers"] if peer["state"] == "alive"}
+        report = await self.control("GET", "peers")
+        return {peer["node_id"] for peer in report["peers"] if peer["state"] == "alive"}
 
     async def wait_proven(self) -> None:
         """Wait until the node has no unverified files."""

@@ -13,18 +13,13 @@ import pytest
 from p2pmods.cli.fast_imports import fast_imports
 
 
-@pytest.fixture(autouse=True)
-def _unfreeze():
-    yield
-    gc.unfreeze()
-
-
 def test_everything_is_restored_after_the_block() -> None:
     before = dict(vars(dataclasses))
     with fast_imports():
         assert not gc.isenabled()
+        created = [before]
     assert gc.isenabled()
-    assert gc.get_freeze_count() > 0
+    assert not any(item is created for item in gc.get_objects()), "the objects of the block are frozen"
     with pytest.raises(ImportError), fast_imports():
         raise ImportError
     assert gc.isenabled()
