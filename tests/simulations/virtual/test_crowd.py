@@ -230,6 +230,7 @@ def tiny(monkeypatch):
 
 @pytest.mark.usefixtures("tiny")
 def test_command_prints_a_table_and_a_plot_also_from_saved_results(tmp_path, capsys):
+    pytest.importorskip("matplotlib", reason="needs the dev extra")
     arguments = ["tiny", "--plot", str(tmp_path / "plot.svg"), "--keep", str(tmp_path)]
     assert main(arguments) == 0
     first = capsys.readouterr()
