@@ -7,15 +7,13 @@ from __future__ import annotations
 import ast
 from functools import cache
 from graphlib import TopologicalSorter
-from pathlib import Path
 from typing import TYPE_CHECKING
 
-import p2pmods
+from tests.product_source import MODULES, ROOT, outline_of, text_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-ROOT = Path(p2pmods.__file__).parent
+    from pathlib import Path
 
 # From top to bottom: the packages, and the layers in each. A module may import only from its own layer and the layers
 # below it. A layer names subpackages or modules, and "" stands for the rest of the package.
@@ -55,7 +53,6 @@ IO_MODULES = frozenset(
 )
 MAX_LINES = 800
 
-MODULES = sorted(ROOT.rglob("*.py"))
 SIMULATIONS = sorted((ROOT.parent / "simulations").rglob("*.py"))
 HEIGHT = {name: len(LAYERS) - i for i, names in enumerate(LAYERS) for name in names}
 
@@ -66,6 +63,7 @@ def layer_of(name: str) -> str:
     return ".".join(parts[:2]) if ".".join(parts[:2]) in HEIGHT else parts[0] if parts else ""
 
 
+@cache
 def module_name(path: Path) -> str:
     parts = path.relative_to(ROOT.parent).with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
@@ -79,20 +77,15 @@ def is_in(name: str, *packages: str) -> bool:
 
 
 @cache
-def syntax_of(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(encoding="utf-8"))
-
-
-@cache
 def imports_of(path: Path) -> frozenset[str]:
     """Return the full names of all modules that a file imports, including imports for type checking and inside
     functions.
     """
     found: set[str] = set()
-    for node in ast.walk(syntax_of(path)):
+    for node in outline_of(path).imports:
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
+        else:
             assert node.level == 0, f"{path}: a relative import"
             module = node.module or ""
             found |= {f"{module}.{alias.name}" for alias in node.names} & NAMES or {module}
@@ -142,17 +135,11 @@ def test_sans_io_packages_import_no_io_modules() -> None:
 
 
 def test_modules_stay_small() -> None:
-    assert [path for path in MODULES if len(path.read_text(encoding="utf-8").splitlines()) > MAX_LINES] == []
+    assert [path for path in MODULES if len(text_of(path).splitlines()) > MAX_LINES] == []
 
 
 def test_every_module_and_top_level_class_has_a_docstring() -> None:
-    missing = []
-    for path in MODULES:
-        tree = syntax_of(path)
-        for node in (tree, *(node for node in tree.body if isinstance(node, ast.ClassDef))):
-            if not ast.get_docstring(node):
-                missing.append(f"{module_name(path)} {getattr(node, 'name', '')}")
-    assert missing == []
+    assert [f"{module_name(path)} {name}" for path in MODULES for name in outline_of(path).undocumented] == []
 
 
 def test_there_are_no_import_cycles() -> None:

@@ -12,6 +12,8 @@ from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tests.product_source import MODULES, outline_of
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -46,15 +48,7 @@ def variants(node: ast.expr) -> list[str]:
 
 def string_literals() -> str:
     """Return the product's string literals, one per line, without docstrings."""
-    literals = []
-    for path in (ROOT / "p2pmods").rglob("*.py"):
-        docstrings = set()
-        for node in ast.walk(ast.parse(path.read_bytes())):  # A parent comes before its children.
-            if isinstance(node, ast.Expr):
-                docstrings.add(node.value)
-            elif isinstance(node, ast.Constant | ast.JoinedStr) and node not in docstrings:
-                literals += variants(node)
-    return "\n".join(literals)
+    return "\n".join(text for path in MODULES for node in outline_of(path).strings for text in variants(node))
 
 
 def test_every_quoted_message_occurs_in_the_source() -> None:

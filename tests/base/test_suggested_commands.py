@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import ast
 import re
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
-import p2pmods
 from p2pmods.base.suggested_commands import set_node_selector, suggest
 from p2pmods.cli.app import app
 from p2pmods.config.sources import default_data, node_selector
+from tests.product_source import MODULES, ROOT, outline_of, text_of
 
-ROOT = Path(p2pmods.__file__).parent
+if TYPE_CHECKING:
+    from pathlib import Path
+
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 
 # Files that mention commands without `hint()`, because the commands are for another node or are not instructions.
@@ -48,24 +50,17 @@ PROSE = (
 
 
 def texts(path: Path) -> list[str]:
-    """Return all string literals except docstrings."""
-    tree = ast.parse(path.read_text(encoding="utf-8"))
-    docs = {
-        id(node.body[0].value)
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef)
-        and node.body
-        and isinstance(node.body[0], ast.Expr)
-    }
-    found = (node for node in ast.walk(tree) if isinstance(node, ast.Constant) and id(node) not in docs)
-    return [node.value for node in found if isinstance(node.value, str)]
+    """Return the string literals of a file that may name the program, except docstrings."""
+    if not re.search(r"p2pmods(?!\.\w)", text_of(path)):
+        return []
+    return [node.value for node in outline_of(path).strings if isinstance(node, ast.Constant)]
 
 
 def test_every_suggested_command_is_built_with_hint() -> None:
     """Add text that only mentions a command, without suggesting it, to PROSE."""
     plain = [
         f"{path.relative_to(ROOT)}: {text}"
-        for path in sorted(ROOT.rglob("*.py"))
+        for path in MODULES
         if path.relative_to(ROOT).as_posix() not in EXEMPT_FILES
         for text in texts(path)
         if COMMAND.search(text) and not any(part in text for part in PROSE)
