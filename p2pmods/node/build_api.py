@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import signal
+import time
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -25,10 +25,8 @@ from p2pmods.node.api.app import Apis, App, Listener
 from p2pmods.node.api.authentication import Authenticator
 from p2pmods.node.api.bulk_fetch import BulkFetch
 from p2pmods.node.api.control import ControlApi
-from p2pmods.node.api.endpoints.get_check_import import FileEndpoints
-from p2pmods.node.api.endpoints.node import NodeEndpoints
-from p2pmods.node.api.endpoints.sessions import SessionEndpoints
-from p2pmods.node.api.endpoints.sharing import SharingEndpoints
+from p2pmods.node.api.dashboard import DashboardKeys
+from p2pmods.node.api.endpoints.services import NodeServices
 from p2pmods.node.api.metrics import Metrics
 from p2pmods.node.api.module_proxy import ModuleProxyApi
 from p2pmods.node.api.probes import Probes, is_probe, is_probe_by_address
@@ -44,7 +42,6 @@ if TYPE_CHECKING:
 
     from p2pmods.base.httpd.message import HttpExchange, Request, Response
     from p2pmods.base.httpd.parser import ServerLimits
-    from p2pmods.node.api.endpoints.endpoint import Endpoint
     from p2pmods.node.build_control import ControlParts
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
@@ -85,14 +82,25 @@ def build_api(
         sharing.build_cache, control.go_sessions, core.privacy, own_addresses, context.environ
     )
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
-    control_api = ControlApi(
-        _build_endpoints(context, core, fetch, sharing, control, module_proxy, build_watcher),
-        control.commands,
-        control_token=context.control_token,
+    services = NodeServices(
+        config=config,
         url=context.url,
-        probes=probes,
         limits=context.limits.api,
+        commands=control.commands,
+        file_commands=control.file_commands,
+        importer=control.importer,
+        swarms=core.swarms,
+        privacy=core.privacy,
+        projects=fetch.projects,
+        sessions=core.sessions,
+        go_sessions=control.go_sessions,
+        build_cache=sharing.build_cache,
+        build_watcher=build_watcher,
+        dashboard_keys=DashboardKeys(time.monotonic, context.limits.api),
+        share=sharing.share,
+        bulk_fetch=partial(BulkFetch, module_proxy, fetch.prefetcher, context.background),
     )
+    control_api = ControlApi(services, probes, context.control_token)
     build_app = _app_builder(context, core, upstream, sumdb, ingest, fetch, control, module_proxy, control_api)
     access_log = None if config.access_log is None else AccessLog(config.access_log)
     certificate = None if config.tls_cert is None else ServerCertificate(config.tls_cert, config.tls_key)
@@ -128,39 +136,6 @@ def build_api(
     return ApiParts(
         server=HttpServers(servers["http"][0], https, docker, probes, access_log), build_watcher=build_watcher
     )
-
-
-def _build_endpoints(
-    context: NodeContext,
-    core: CoreParts,
-    fetch: FetchParts,
-    sharing: SharingParts,
-    control: ControlParts,
-    module_proxy: ModuleProxyApi,
-    build_watcher: BuildWatcher,
-) -> list[Endpoint]:
-    commands, limits = control.commands, context.limits.api
-    stop = partial(signal.raise_signal, signal.SIGINT)  # the same as Ctrl-C, and it works on Windows too
-    bulk_fetch = partial(BulkFetch, module_proxy, fetch.prefetcher, context.background)
-    groups = (
-        NodeEndpoints(commands, core.swarms, control.go_sessions, sharing.build_cache, context.config, stop=stop),
-        FileEndpoints(
-            control.file_commands, control.importer, build_watcher, core.sessions, core.privacy, bulk_fetch, limits
-        ),
-        SharingEndpoints(commands, core.swarms, sharing.build_cache, sharing.share),
-        SessionEndpoints(
-            core.sessions,
-            control.go_sessions,
-            commands,
-            control.file_commands,
-            core.swarms,
-            core.privacy,
-            fetch.projects,
-            url=context.url,
-            limits=limits,
-        ),
-    )
-    return [endpoint for group in groups for endpoint in group.endpoints()]
 
 
 def _build_module_proxy(

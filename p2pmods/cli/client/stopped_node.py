@@ -33,7 +33,8 @@ from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.team_document import read_documents, with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.settings import GoSettings
-from p2pmods.node.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
+from p2pmods.node.control.commands import SwarmControl  # noqa: TC001  # The import also adds that module's routes.
+from p2pmods.node.control.route_table import ROUTES, ControlRequest, UnknownResource
 from p2pmods.node.control.store_commands import StoreCommands
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
@@ -71,19 +72,19 @@ class StoppedNode(TypedClient):
 
     def _call(self, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
         name, _, rest = path.partition("/")
-        request = CommandRequest(unquote(rest), query, json.dumps(body).encode())
+        request = ControlRequest(unquote(rest), query, json.dumps(body).encode())
 
         async def handle() -> object:
             with ExitStack() as opened:
                 async with open_tasks() as tasks:
-                    return await COMMANDS[method, name](_DirectoryState(self.data, opened, tasks), request)
+                    return await ROUTES[method, name].handler(_DirectoryState(self.data, opened, tasks), request)
 
         try:
             return trio.run(handle)
         except BaseExceptionGroup as group:
             error = next(leaf_exceptions(group))
             raise (
-                NodeRefused(HTTPStatus.NOT_FOUND, str(error)) if isinstance(error, UnknownModule) else error
+                NodeRefused(HTTPStatus.NOT_FOUND, str(error)) if isinstance(error, UnknownResource) else error
             ) from None
 
 

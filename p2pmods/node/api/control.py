@@ -1,65 +1,46 @@
 """Authenticates and dispatches the requests under `/-/`: the probes and the control API.
 
-The control API is what `p2pmods` commands and the dashboard call. Its handlers are in `p2pmods.node.api.endpoints`.
+The control API is what `p2pmods` commands and the dashboard call. `p2pmods.node.control.route_table` has its routes.
 """
 
 from __future__ import annotations
 
 import hmac
-import time
 from typing import TYPE_CHECKING, Final
+from urllib.parse import parse_qs
 
 from p2pmods.base.errors import BadRequest, StoreError, UserError, printable
 from p2pmods.base.httpd.browser_guard import is_same_origin
 from p2pmods.base.httpd.message import Response, text
 from p2pmods.base.httpd.socket_table import client_socket
-from p2pmods.node.api.dashboard import DashboardKeys
-from p2pmods.node.api.endpoints.endpoint import Endpoint, NoSuchSession, json_response
+from p2pmods.node.api.endpoints import get_check_import, node, sessions, sharing  # noqa: F401  # These add routes.
+from p2pmods.node.api.module_proxy_responses import json_response
 from p2pmods.node.api.probes import is_probe
+from p2pmods.node.control import commands  # noqa: F401  # This adds routes.
 from p2pmods.node.control.alarm_commands import NoSuchAlarm
-from p2pmods.node.control.commands import UnknownModule, parse_body
+from p2pmods.node.control.request_body import Body
+from p2pmods.node.control.route_table import ROUTES, ControlRequest, UnknownResource
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from p2pmods.base.httpd.message import Headers, Request
-    from p2pmods.node.api.limits import ApiLimits
+    from p2pmods.node.api.endpoints.services import NodeServices
     from p2pmods.node.api.probes import Probes
-    from p2pmods.node.control.running_node_commands import NodeCommands
 
 API: Final = "/-/api/v1/"
-# The only endpoints that a dashboard key may use, and only with GET. `live` returns the current transfers, `held`
-# searches the cache, `refused` lists blocked versions and rejected downloads, and `why` explains one version.
-DASHBOARD_ENDPOINTS: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config", "teams")
 _UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token from node.json as a Bearer token"
 
 
 class ControlApi:
     """The dispatcher for `/-/…`.
 
-    The probes are open to every client. The handlers in `endpoints` require `control_token`,
-    which commands read from node.json, even from this machine. The dashboard instead exchanges a one-time link for a
-    key that can read DASHBOARD_ENDPOINTS. `url` is the node's own URL.
+    The probes are open to every client. The routes require `control_token`, which commands read from node.json, even
+    from this machine. The dashboard instead exchanges a one-time link for a key, with which it can read some routes.
     """
 
-    def __init__(
-        self,
-        endpoints: Iterable[Endpoint],
-        commands: NodeCommands,
-        *,
-        control_token: str,
-        url: str,
-        probes: Probes,
-        limits: ApiLimits,
-    ) -> None:
-        links = Endpoint("POST", "links", self._new_link, waits_for_writes=False)
-        self._endpoints = {(endpoint.method, endpoint.name): endpoint for endpoint in (*endpoints, links)}
-        self._commands = commands
-        self._dashboard_keys = DashboardKeys(time.monotonic, limits)
-        self._control_token = control_token
-        self._url = url
+    def __init__(self, services: NodeServices, probes: Probes, control_token: str) -> None:
+        self._services = services
         self._probes = probes
-        self._limits = limits
+        self._control_token = control_token
 
     async def respond(self, request: Request, path: str) -> Response:
         """Respond to a request for `path`, which starts with `/-`."""
@@ -78,18 +59,19 @@ class ControlApi:
         except (BadRequest, NoSuchAlarm) as error:
             return text(400, str(error))
         except UserError as error:
-            return text(404 if isinstance(error, UnknownModule | NoSuchSession) else 409, str(error))
+            return text(404 if isinstance(error, UnknownResource) else 409, str(error))
         except StoreError as error:  # This is a disk error and not a bug. Its message says what to do.
             return text(503, str(error))
 
-    async def _dispatch(self, request: Request, route: str) -> Response:
-        name, _, rest = route.partition("/")
-        endpoint = self._endpoints.get((request.method, name))
-        if endpoint is None:
+    async def _dispatch(self, request: Request, path: str) -> Response:
+        name, _, rest = path.partition("/")
+        route = ROUTES.get((request.method, name))
+        if route is None:
             return text(404, f"unknown control API endpoint: {printable(request.method)} {printable(name)}")
-        if endpoint.waits_for_writes:
-            await self._commands.wait_written(self._limits.write_behind_timeout)
-        result = await endpoint.handler(request, rest)
+        if route.waits_for_writes:
+            await self._services.commands.wait_written(self._services.limits.write_behind_timeout)
+        query = {key: values[0] for key, values in parse_qs(request.query, keep_blank_values=True).items()}
+        result = await route.handler(self._services, ControlRequest(rest, query, request.body))
         return result if isinstance(result, Response) else json_response(result)
 
     def is_authorized(self, headers: Headers) -> bool:
@@ -100,21 +82,16 @@ class ControlApi:
     def _is_dashboard_read(self, request: Request, path: str) -> bool:
         """Report whether the request has a valid dashboard key and is one that such a key permits."""
         scheme, _, key = request.headers.get("authorization", "").partition(" ")
-        is_permitted = request.method == "GET" and path.removeprefix(API) in DASHBOARD_ENDPOINTS
-        return is_permitted and scheme == "Bearer" and self._dashboard_keys.is_valid(key)
-
-    async def _new_link(self, request: Request, _rest: str) -> object:
-        user = parse_body(request.body).get("user")
-        if not isinstance(user, int | None):
-            raise BadRequest('invalid request: "user" must be a number or null')
-        return {"url": f"{self._url}/#{self._dashboard_keys.new_link(user)}"}
+        route = ROUTES.get((request.method, path.removeprefix(API)))
+        is_permitted = route is not None and route.allows_dashboard
+        return is_permitted and scheme == "Bearer" and self._services.dashboard_keys.is_valid(key)
 
     def _redeem_link(self, request: Request) -> Response:
         """Exchange the token of a one-time link for a dashboard key."""
         try:
-            link = str(parse_body(request.body).get("link"))
+            link = str(Body.parse(request.body).get("link"))
         except BadRequest as error:
             return text(400, str(error))
         user = None if request.endpoints is None else client_socket(request.endpoints)[0]
-        key = self._dashboard_keys.redeem(link, user)
+        key = self._services.dashboard_keys.redeem(link, user)
         return json_response({"key": key}) if key else text(401, "this link has expired or was already used")

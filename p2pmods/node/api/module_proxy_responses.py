@@ -1,8 +1,9 @@
-"""Converts the result of a fetch into a response of the module proxy protocol."""
+"""Converts the result of a fetch into a response of the module proxy protocol, and a report into JSON."""
 
 from __future__ import annotations
 
 import io
+import json
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.httpd.message import FileBody, Response, text
@@ -43,6 +44,11 @@ def listing_response(listing: VersionResponse, content_type: str) -> Response:
     """Return a 200 response with a version list or the result of a query such as `@latest`."""
     headers = [("Content-Type", content_type), CACHE_ONE_MINUTE, (SOURCE_HEADER, listing.source.value)]
     return Response(200, headers, listing.body)
+
+
+def json_response(value: object) -> Response:
+    """Return a 200 response with `value` encoded as JSON."""
+    return Response(200, [("Content-Type", "application/json"), NO_STORE], json.dumps(value).encode())
 
 
 def unshared(response: Response) -> Response:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -12,9 +12,10 @@ from p2pmods.config.policy.rules import Rules
 from p2pmods.config.team_policy import parse_policy
 from p2pmods.config.tickets import LABEL, MAX_LIFETIME
 from p2pmods.config.values import parse_peers
+from p2pmods.node.control.request_body import Body, invalid_field, rejecting_value_errors
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable
 
     from p2pmods.base.reports.team import DeniedNeeds
     from p2pmods.builds.projects.reports import ProjectReports
@@ -24,49 +25,37 @@ if TYPE_CHECKING:
 
 MAX_DENIED_NAMES: Final = 5  # versions that a preview names for one machine
 
-T = TypeVar("T")
 
-
-def _field(body: Mapping[str, Any], name: str, kind: type[T]) -> T:
-    if type(value := body.get(name, kind())) is not kind:
-        raise BadRequest(f'invalid request: "{name}" has the wrong type')
-    return value
-
-
-def _names(body: Mapping[str, Any]) -> list[str]:
-    if not (names := _field(body, "members", list)) or not all(type(name) is str for name in names):
-        raise BadRequest('invalid request: "members" must be a list of names')
-    return names
-
-
-async def edit_team(admin: Administration, projects: ProjectReports, body: Mapping[str, Any]) -> object:
+async def edit_team(admin: Administration, projects: ProjectReports, body: Body) -> object:
     """Carry out the `action` in the body of `POST teams/NAME`."""
-    try:
+    with rejecting_value_errors("invalid request: "):
         match action := body.get("action"):
             case "create":
-                await admin.found(_field(body, "code", str))
+                await admin.found(body.field("code", str, ""))
                 return {}
             case "invite":
-                lifetime, label = _field(body, "lifetime", int), _field(body, "label", str)
+                lifetime = body.field("lifetime", int, 0)
+                label = body.field("label", str, "")
                 if not (LABEL.fullmatch(label) if label else 0 < lifetime <= MAX_LIFETIME):
                     raise BadRequest('invalid request: it needs a valid "lifetime" or "label"')
-                return await admin.invite(lifetime, label, parse_peers(_field(body, "addresses", list)))
+                return await admin.invite(lifetime, label, parse_peers(body.field("addresses", list, [])))
             case "appoint" | "dismiss":
-                member, code = _field(body, "member", str), _field(body, "code", str)
+                member = body.field("member", str, "")
+                code = body.field("code", str, "")
                 return {"node_id": await admin.set_admin(member, code, is_admin=action == "appoint")}
             case "approve":
-                return {"told": await admin.approve(_names(body))}
+                if not (names := body.field("members", list)) or not all(type(name) is str for name in names):
+                    raise invalid_field("members", "a list of names")
+                return {"told": await admin.approve(names)}
             case "refresh":
                 await admin.refresh()
                 return {}
             case "preview_policy" | "set_policy":
-                policy = await trio.to_thread.run_sync(parse_policy, text := _field(body, "text", str))
+                policy = await trio.to_thread.run_sync(parse_policy, text := body.field("text", str, ""))
                 if action == "set_policy":
-                    replaced = _field(body, "replaced", str) if "replaced" in body else None
+                    replaced = body.field("replaced", str) if "replaced" in body else None
                     return {"told": await admin.set_policy(text, replaced)}
                 return {"denied": await trio.to_thread.run_sync(_denied_needs, policy, projects, admin)}
-    except ValueError as error:
-        raise BadRequest(f"invalid request: {error}") from error
     raise BadRequest('invalid request: unknown "action"')
 
 
