@@ -15,6 +15,7 @@ from p2pmods.cli.app import app
 from p2pmods.cli.options import SettingOption
 from p2pmods.config.settings import SETTINGS
 from p2pmods.node.api.metrics import Metrics
+from tests.cli.command_tree import ALL_COMMANDS
 
 PAGES = sorted((Path(__file__).parents[1] / "docs" / "reference").glob("*.md"))
 GENERATED = re.compile(r"^(<!-- generated: (\w+) -->\n).*?^(?=<!-- end -->$)", re.DOTALL | re.MULTILINE)
@@ -46,18 +47,19 @@ def table(headings, rows):
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (headings, ["---"] * len(headings), *rows))
 
 
-def runnable(path, command):
+def runnable(path):
     """Yield the path and definition of a command and its subcommands, without the groups that only print help."""
+    command = ALL_COMMANDS[path]
     children = getattr(command, "commands", {})
     if not command.hidden and (command.params or not children):
         yield path, command
-    for name, child in children.items():
-        yield from runnable(f"{path} {name}", child)
+    for name in children:
+        yield from runnable(f"{path} {name}")
 
 
 def synopsis(path, command):
     """Return a command with its flags and arguments, except for `--data` and `--help`."""
-    context = click.Context(command, **app.context_settings)  # click caches the help option of the first context
+    context = click.Context(command)
     params = command.get_params(context)
     words = [path]
     for option in params:
@@ -75,7 +77,7 @@ def synopsis(path, command):
 def command_rows(names):
     """Yield the path, synopsis and summary of these commands and their subcommands."""
     for name in names:
-        for path, command in runnable(name, app.commands[name]):
+        for path, command in runnable(name):
             yield path, synopsis(path, command), command.get_short_help_str(limit=1000)
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.cli.app import app
 from p2pmods.config.settings import BY_KEY, SETTINGS
+from tests.cli.command_tree import ALL_COMMANDS
 
 ROOT = Path(__file__).parents[1]
 NAMES = ("Dockerfile", "compose.yaml", "kubernetes.yaml", "github-actions.yml", "config/config.toml", "../server.md")
@@ -49,8 +49,8 @@ def test_every_command_and_flag_exists() -> None:
     lines += re.findall(r"(?m)(?:^ *|`|\$ |-- |exec p2pmods )p2pmods ([a-z][^`|\n]*)", FILES["../server.md"])
     for line in lines:
         words = re.findall(r"[\w./-]+", line.partition(" -- ")[0])
-        command = app.commands[words[0]]
-        command = command.commands[words[1]] if hasattr(command, "commands") else command
+        command = ALL_COMMANDS[words[0]]
+        command = ALL_COMMANDS[" ".join(words[:2])] if hasattr(command, "commands") else command
         flags = {flag for option in command.get_params(command.context_class(command)) for flag in option.opts}
         assert {word for word in words if word.startswith("--")} <= flags, line
 

@@ -15,7 +15,6 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.cli.app import app
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.settings import SETTINGS
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
@@ -25,6 +24,7 @@ from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
+from tests.cli.command_tree import ALL_COMMANDS
 from tests.cli.conftest import home  # noqa: F401 (a fixture)
 from tests.cli.world import COLOR, GREET, NEWER, World, read_until
 
@@ -48,7 +48,8 @@ MALWARE = "SECURITY ERROR\nThe module proxy considers this module to be maliciou
 
 def declared():
     """Commands, flags, settings and enumerations, from their declarations."""
-    yield from commands_of(app, "p2pmods")
+    for path, command in ALL_COMMANDS.items():
+        yield from flags_of(command, f"p2pmods {path}".strip())
     for setting in SETTINGS:
         yield f"setting {setting.key} {setting.variable}" + (f" {setting.option.name}" if setting.option else "")
     for name, enum in ENUMS.items():
@@ -56,14 +57,12 @@ def declared():
     yield from (f"value peer state = {member.name.lower()}" for member in MemberState)
 
 
-def commands_of(command, path):
-    context = click.Context(command, **app.context_settings)
+def flags_of(command, path):
+    context = click.Context(command)
     options = [option for option in command.get_params(context) if isinstance(option, click.Option)]
     flags = {name for option in options for name in (*option.opts, *option.secondary_opts)}
     yield f"command {path}"
     yield from (f"flag {path} {flag}" for flag in flags)
-    for name, child in getattr(command, "commands", {}).items():
-        yield from commands_of(child, f"{path} {name}")
 
 
 def keys_of(value, path):

@@ -1,9 +1,8 @@
 """The `p2pmods` command line.
 
-Start with `app.py`, which declares the commands with their flags and help; `command_groups.py` does the same for
-command groups such as `swarm`. `main.py` is the entry point. The subpackages are:
+Start with `app.py`, which lists every command and its function. `main.py` is the entry point. The subpackages are:
 
-- `commands/`: the implementation of each command, imported only when it runs.
+- `commands/`: the flags, help and implementation of each command, imported only when it is used.
 - `client/`: finding, starting and calling the node.
 - `report/` and `terminal/`: turning the node's reports into text, and printing it.
 - `go/`: running the `go` command and changing its settings.

@@ -29,7 +29,7 @@ def tolerate_broken_files() -> bool:
     """
     if (context := click.get_current_context(silent=True)) is None or tolerance.get() is not None:
         return False
-    words = [*context.command_path.split()[1:], *["--undo"] * bool(context.params.get("undo"))]
+    words = [*context.command_path.split()[1:], *["--undo"] * bool(context.params.get("is_undo"))]
     is_checking = words in (["doctor"], ["status"])
     if words[:2] not in _EXCEPTIONS and TOLERANT_COMMANDS & {" ".join(words[:1]), " ".join(words)}:
         # These two report the problems themselves, together with those that the node has found.

@@ -1,11 +1,10 @@
-"""Flags that several commands share, and the decorator that passes all the settings flags as one argument."""
+"""The parts of declarations that several commands share: common flags, the node flags, and helpers for groups."""
 
 from __future__ import annotations
 
-import functools
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -15,6 +14,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 Flags = dict[str, Any]
+_Function = TypeVar("_Function", bound="Callable[..., Any]")
 
 
 def _directory(text: str) -> Path:
@@ -58,7 +58,9 @@ build_cache_option = click.option(
         "ask on a terminal, otherwise no",
     ),
 )
-yes_option = click.option("-y", "--yes", "assume_yes", is_flag=True, help="Do not ask for confirmation.")
+yes_option = click.option("-y", "--yes", "skip_confirmation", is_flag=True, help="Do not ask for confirmation.")
+TEAM_HELP: Final = with_default("Use this team.", "the only one that this machine is in")
+team_option = click.option("--team", "name", metavar="NAME", help=TEAM_HELP)
 patterns_option = click.option(
     "--private",
     "patterns",
@@ -90,20 +92,36 @@ def setting_options() -> Iterator[SettingOption]:
             )
 
 
-def with_settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Make NodeCommand add the flags of all settings to `command`, which receives them as the parameter `flags`.
+def with_settings(function: _Function) -> _Function:
+    """Give a command the flags of all settings. Its function receives them as the parameter `flags`.
 
     `flags` maps each setting's key to the given value, or None, as `load_config` expects. A flag that the command
     defines itself, such as `init --private`, takes the place of the setting's flag.
     """
+    vars(function)["takes_settings"] = True
+    return data_option(function)
 
-    @functools.wraps(command)
-    def wrapper(data: Path | None, **kwargs: Any) -> Any:
-        flags: dict[str, object] = {"data": None if data is None else str(data)}
-        for option in setting_options():
-            value = kwargs.pop(option.name, None)
-            flags[option.name] = (list(value or ()) or None) if option.multiple else value
-        return command(flags=flags, **kwargs)
 
-    vars(wrapper)["takes_settings"] = True
-    return data_option(wrapper)
+def pop_settings(params: dict[str, Any]) -> Flags:
+    """Remove the values of the settings from a command's parsed parameters, and return them."""
+    data = params.pop("data")
+    flags: Flags = {"data": None if data is None else str(data)}
+    for option in setting_options():
+        value = params.pop(option.name, None)
+        flags[option.name] = (list(value or ()) or None) if option.multiple else value
+    return flags
+
+
+def has_subcommand(**values: object) -> bool:
+    """Return whether a subcommand follows the running group. If so, `values` become the defaults of its flags."""
+    ctx = click.get_current_context()
+    if ctx.invoked_subcommand is None:
+        return False
+    ctx.default_map = {ctx.invoked_subcommand: values}
+    return True
+
+
+def print_group_help() -> None:
+    """Print the help of the running group, unless a subcommand follows it."""
+    if not has_subcommand():
+        click.echo(click.get_current_context().get_help())

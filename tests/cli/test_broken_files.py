@@ -7,14 +7,13 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING
 
-import click
 import pytest
 import trio
 
-from p2pmods.cli.app import app
 from p2pmods.cli.broken_files import TOLERANT_COMMANDS
 from p2pmods.config.joined_swarms import PrivateSwarm, read_joined_swarms
 from p2pmods.config.sources import user_config_file
+from tests.cli.command_tree import ALL_COMMANDS
 from tests.cli.runner import p2pmods_in_process as p2pmods
 from tests.config.teams import write_joined_swarms
 
@@ -145,6 +144,4 @@ async def test_a_running_node_is_found_and_keeps_its_teams_despite_damaged_files
 
 @pytest.mark.parametrize("name", sorted(TOLERANT_COMMANDS))
 def test_each_tolerant_command_exists(name: str) -> None:
-    command, *rest = name.removesuffix(" --undo").split()
-    group = app.commands[command]
-    assert not rest or (isinstance(group, click.Group) and rest[0] in group.commands)
+    assert name.removesuffix(" --undo") in ALL_COMMANDS

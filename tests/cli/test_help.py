@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import TYPE_CHECKING
 
 import click
 import pytest
 
 from p2pmods import __version__
 from p2pmods.cli.app import app
+from p2pmods.cli.command_classes import DocumentedCommand
 from p2pmods.cli.options import SettingOption, setting_options
+from tests.cli.command_tree import ALL_COMMANDS
 from tests.cli.runner import p2pmods_in_process
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 # Add the verb of a new command here.
 VERBS = {
@@ -26,13 +24,7 @@ VERBS = {
 }
 
 
-def walk(command: click.Command, path: str) -> Iterator[tuple[str, click.Command]]:
-    yield path, command
-    for name, child in getattr(command, "commands", {}).items():
-        yield from walk(child, f"{path} {name}")
-
-
-COMMANDS = dict(walk(app, "p2pmods"))
+COMMANDS = {f"p2pmods {path}".strip(): command for path, command in ALL_COMMANDS.items()}
 SUBCOMMANDS = list(COMMANDS)[1:]
 
 
@@ -44,8 +36,7 @@ def help_text(path: str) -> str:
 
 def command_options(path: str) -> list[click.Option]:
     command = COMMANDS[path]
-    context = click.Context(command, **app.context_settings)  # click caches the help option of the first context
-    return [param for param in command.get_params(context) if isinstance(param, click.Option)]
+    return [param for param in command.get_params(click.Context(command)) if isinstance(param, click.Option)]
 
 
 def help_examples(path: str) -> list[str]:
@@ -98,6 +89,11 @@ def test_a_command_that_the_help_omits_is_still_completed() -> None:
     assert "restart" in [item.value for item in app.shell_complete(click.Context(app), "re")]
 
 
+def test_the_short_help_flag_does_not_depend_on_the_first_context() -> None:
+    command = DocumentedCommand("new")
+    assert command.get_params(click.Context(command))[-1].opts == ["-h", "--help"]
+
+
 def test_the_version_command_prints_the_same_as_the_flag() -> None:
     assert p2pmods_in_process("version").out == p2pmods_in_process("--version").out == f"p2pmods {__version__}\n"
 
@@ -128,7 +124,7 @@ def test_a_wrong_example_would_not_parse(line: str) -> None:
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_options_with_a_value_or_a_negation_show_their_default(path: str) -> None:
-    context = click.Context(COMMANDS[path], **app.context_settings)
+    context = click.Context(COMMANDS[path])
     for option in command_options(path):
         record = option.get_help_record(context)
         if record is not None and (not option.is_flag or option.secondary_opts):

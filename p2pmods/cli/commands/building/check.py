@@ -14,7 +14,10 @@ import time
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from itertools import starmap
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+
+import click
 
 from p2pmods.base.errors import StoreInUse, UserError, printable
 from p2pmods.base.problems import Code
@@ -37,6 +40,7 @@ from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
+from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.report.projects import direct_files_advice
@@ -60,7 +64,6 @@ from p2pmods.store.pinned import pinned_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from pathlib import Path
 
     from p2pmods.base.reports.cli_json_output import CheckReport
     from p2pmods.base.reports.mesh import SwarmReport
@@ -116,8 +119,18 @@ class BuildVerdict:
     built_with: str = ""
 
 
+@click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
+@data_option
+@json_option
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
-    """Print whether the project can build offline, and which files are missing. Return 0 only if it can."""
+    """Checks that everything `go build ./...` and `go test ./...` need for the project in DIR (default: the current
+    directory) is on this machine. A module that only a peer has counts as missing. Exits with status 1 if anything is
+    missing.
+
+    Examples:
+      p2pmods check
+      p2pmods check ~/src/api
+    """
     if not directory.is_dir():
         raise UserError(f"cannot check {directory}: not a directory\nhint: pass the directory that contains go.mod")
     command = plain_build(directory)

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+import click
 import httpx
 import trio
 
@@ -19,6 +20,7 @@ from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session, parse_error_text
 from p2pmods.cli.modules.get_plan import GetPlan, Query, plan_targets
 from p2pmods.cli.modules.get_with_go import prefetch_with_go
+from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.report.failures import failure_lines
 from p2pmods.cli.report.outage_note import reporting_outage
 from p2pmods.cli.report.session_summary import summary
@@ -188,8 +190,22 @@ class GetOutcome:
     is_offline: bool
 
 
-def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
-    """Download `targets` and their dependencies through the node. Return 1 if anything failed."""
+@click.argument("targets", metavar="[TARGET...]", nargs=-1, shell_complete=complete_files)
+@click.option("--build", is_flag=True, help="Also download the packages that teammates have compiled.")
+@json_option
+@with_settings
+def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = False, as_json: bool) -> int:
+    """Downloads modules into the node's cache, so that you and your peers can build offline later. It does not change
+    go.mod.
+
+    TARGET is a project directory (default: the current directory), a MODULE[@VERSION], or a go.mod, go.sum or
+    go.work file.
+
+    Examples:
+      p2pmods get                           # the current project
+      p2pmods get golang.org/x/text@v0.3.0  # a module and its dependencies
+      p2pmods get . --build                 # also teammates' compiled packages
+    """
     with fetch_targets(flags, targets, unblocks=True) as outcome:
         compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):
@@ -250,7 +266,7 @@ def _download_compiled(outcome: GetOutcome) -> CompiledCounts:
 
 @contextlib.contextmanager
 def fetch_targets(
-    flags: Mapping[str, object], targets: list[str], *, must_prove: bool = False, unblocks: bool = False
+    flags: Mapping[str, object], targets: Sequence[str], *, must_prove: bool = False, unblocks: bool = False
 ) -> Iterator[GetOutcome]:
     """Download `targets` and their dependencies, and yield the outcome while the session is still open.
 

@@ -7,12 +7,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import click
+
 from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
+from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.config.load import load_private
@@ -25,8 +28,19 @@ if TYPE_CHECKING:
     from p2pmods.go.gocmd.project import GoFiles
 
 
+@data_option
+@json_option
 def show(data: Path | None, *, as_json: bool) -> None:
-    """Print each project's readiness and its copies."""
+    """The node learns of a project when you build it, and keeps the modules that it needs until 30 days after its
+    last use. In a team, teammates keep copies too. Without a subcommand, shows whether each project can build offline
+    and how many complete copies the team has.
+
+    Examples:
+      p2pmods projects
+      p2pmods projects add ~/src/api
+    """
+    if has_subcommand(data=data):
+        return
     directory = data_directory(data)
     report: ProjectsReport = {"projects": [], "replication": None}
     with suppress(NoStore), connect_to_node(directory) as node:
@@ -40,8 +54,16 @@ def show(data: Path | None, *, as_json: bool) -> None:
         echo(line)
 
 
+@click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
+@click.option("--local", "is_local", is_flag=True, help="Do not tell teammates which modules the project needs.")
+@data_option
 def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
-    """Add the project that contains `directory`, so that it never expires. Raises UserError."""
+    """DIR defaults to the current directory. The project stays on the list until you remove it.
+
+    Examples:
+      p2pmods projects add
+      p2pmods projects add ~/src/prototype --local
+    """
     data = data_directory(data)
     request = _request(directory, data) | {"action": "add", "local": is_local}
     try:
@@ -53,8 +75,15 @@ def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
     echo(f"Added {printable(str(request['project']), 1000)}.{scope}")
 
 
+@click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
+@data_option
 def remove(directory: Path, data: Path | None) -> None:
-    """Remove the project that contains `directory`, or that was there before it was deleted. Raises UserError."""
+    """Removes the project in DIR (default: the current directory). Building it does not add it again. Its modules
+    stay in the cache until they are evicted.
+
+    Examples:
+      p2pmods projects remove ~/src/old
+    """
     root = Path(os.path.abspath(directory))  # noqa: PTH100  # It must not follow symbolic links.
     with connect_to_node(data_directory(data)) as node:
         if str(root) not in (project["directory"] for project in node.get("projects")["projects"]) and root.is_dir():

@@ -7,6 +7,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import P2pmodsError, UserError, describe_error
 from p2pmods.base.problems import Code, Problem
 from p2pmods.cli.client.node_lease import leased_node
@@ -14,6 +16,7 @@ from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.commands.building.run_child import execute, find_program
 from p2pmods.cli.commands.building.run_refusals import RefusalGuard
+from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.report.mesh import unreachable_lines
 from p2pmods.cli.report.outage_note import reporting_outage
 from p2pmods.cli.report.session_progress import SessionProgressText
@@ -29,7 +32,7 @@ from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.node.control.team_health import missing_policy_problem
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from p2pmods.base.reports.mesh import SwarmsReport
     from p2pmods.cli.client.control_api import RunningNode
@@ -43,8 +46,18 @@ _ERRORS_AS_DATA_FLAGS: Final = frozenset(
 _COMMANDS_THAT_RUN_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # Subcommands of `go`.
 
 
-def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
-    """Run the command and return its exit status. Afterward, print a summary of its downloads on stderr."""
+@click.argument("command", metavar="CMD...", nargs=-1, required=True, shell_complete=complete_files)
+@click.option("--fresh", is_flag=True, help="Use an empty, temporary GOMODCACHE, so that `go` downloads again.")
+@with_settings
+def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> int:
+    """Uses the running node, or starts one for the duration of CMD. Your Go settings are not changed. When CMD exits,
+    p2pmods reports where the modules came from and returns CMD's exit status.
+
+    Examples:
+      p2pmods run -- go build ./...
+      p2pmods run -- make test
+      p2pmods run --fresh -- go mod download
+    """
     program = find_program(command[0], os.environ)
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)

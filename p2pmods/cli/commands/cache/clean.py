@@ -8,6 +8,7 @@ from p2pmods.base.logs import discard_logs
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
+from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.terminal.output import echo, echo_json, labeled, plural, size, table
 from p2pmods.node.control.cleaning import empty_report
 
@@ -20,8 +21,16 @@ if TYPE_CHECKING:
 TIMEOUT: Final = 3600.0  # Seconds. A seed may have hundreds of thousands of zips.
 
 
+@data_option
+@json_option
 def clean(data: Path | None, *, as_json: bool) -> None:
-    """Evict the modules that nobody needs, and print what was freed and what was kept."""
+    """Keeps what your projects and your teammates' projects need, what was published, and what may not be available
+    again: private modules, imported ones and those from version control. Go's module cache is not changed. The node
+    does not have to be running.
+
+    Examples:
+      p2pmods clean
+    """
     discard_logs()  # Without a running node, this process sends the requests to the upstream.
     try:
         with connect_to_node(data_directory(data)) as node:

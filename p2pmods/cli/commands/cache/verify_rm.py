@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UsageError, printable, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
+from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, table
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from pathlib import Path
 
     from p2pmods.base.reports.modules import VerifyReport
@@ -20,8 +24,18 @@ if TYPE_CHECKING:
 EXIT_FAILURE: Final = 1
 
 
-def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
-    """Reread cached files and compare their hashes. Return 1 if any is damaged or none of `names` is cached."""
+@click.argument("names", metavar="[MODULE@VERSION...]", nargs=-1)
+@click.option("--all", "everything", is_flag=True, help="Check every cached file.")
+@data_option
+@json_option
+def verify(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
+    """Reads the cached files of the given module versions and compares them with their recorded hashes. Exits with
+    status 1 if a file is damaged.
+
+    Examples:
+      p2pmods verify golang.org/x/text@v0.3.0
+      p2pmods verify --all
+    """
     if everything == bool(names):
         raise UsageError(
             "expected either MODULE@VERSION arguments or --all\n"
@@ -55,8 +69,16 @@ def _print_verified(report: VerifyReport) -> None:
             echo(line)
 
 
-def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
-    """Remove module versions and block them. Return 1 if any of them was not cached."""
+@click.argument("names", metavar="[MODULE@VERSION...]", nargs=-1)
+@data_option
+@json_option
+def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
+    """The node refuses to download or serve the version until you request it with `p2pmods get MODULE@VERSION`. Go's
+    module cache is not changed. Only a version that is cached can be blocked.
+
+    Examples:
+      p2pmods rm example.com/lib@v1.2.3
+    """
     if not names:
         raise UsageError(f"no module specified\nhint: run `{suggest('rm MODULE@VERSION')}`")
     modules = [parse_module_version(name) for name in names]

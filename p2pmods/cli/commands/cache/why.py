@@ -10,12 +10,15 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
+from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import echo_with_names, source_text
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -57,10 +60,18 @@ _MARKS: Final = {
 }
 
 
+@click.argument("module", metavar="MODULE[@VERSION]")
+@data_option
+@json_option
 def why(module: str, data: Path | None, *, as_json: bool) -> None:
-    """Print the report on a module version or, without a version, list the cached versions of `module`.
+    """With a version, shows the source, hashes and verification of each file. Without one, lists the cached versions
+    of MODULE, or else the cached modules whose path contains that text. For a package in the shared build cache,
+    shows who compiled it.
 
-    Raises UserError if the node knows nothing about it.
+    Examples:
+      p2pmods why golang.org/x/text@v0.3.0
+      p2pmods why cobra     # search the cache
+      p2pmods why net/http  # see who compiled a package
     """
     directory = data_directory(data)
     if _PATH_FRAGMENT.fullmatch(module):

@@ -6,10 +6,13 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UsageError, UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
+from p2pmods.cli.options import data_option, has_subcommand, json_option
 from p2pmods.cli.report.mesh import echo_with_names, source_text
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -35,8 +38,18 @@ if TYPE_CHECKING:
 EXIT_FAILURE: Final = 1
 
 
+@data_option
+@json_option
 def list_alarms(data: Path | None, *, as_json: bool) -> None:
-    """Print the alarms that have not been cleared, newest last."""
+    """The node raises an alarm when something needs your attention, such as a checksum mismatch or a version that was
+    withdrawn as malware. Without a subcommand, lists the open alarms and what to do about each.
+
+    Examples:
+      p2pmods alarms
+      p2pmods alarms show ID
+    """
+    if has_subcommand(data=data, as_json=as_json):
+        return
     directory = data_directory(data)
     report = active_alarms(directory)
     if as_json:
@@ -62,8 +75,16 @@ def _listing(alarms: Sequence[AlarmReport]) -> list[str]:
     return lines
 
 
+@click.argument("name", metavar="ID")
+@data_option
+@json_option
 def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
-    """Print the details of one alarm, whether or not it has been cleared."""
+    """Shows the hashes, the source, who received the file and where the evidence is saved. `p2pmods alarms` lists the
+    IDs. Cleared alarms can be shown too.
+
+    Examples:
+      p2pmods alarms show 3f9a1c07
+    """
     directory = data_directory(data)
     with connect_to_node(directory) as node:
         alarm = node.get("alarms", {"id": name})
@@ -73,8 +94,18 @@ def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
     echo_with_names(format_alarm(alarm, directory), directory)
 
 
+@click.argument("names", metavar="[ID...]", nargs=-1)
+@click.option("--all", "everything", is_flag=True, help="Clear all alarms. Asks for confirmation on a terminal.")
+@data_option
+@json_option
 def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
-    """Clear alarms. Return 1 if one cannot be cleared because its checksum database is still frozen."""
+    """The evidence is kept. A version that was blocked because of conflicting checksums can be served again. The
+    alarm returns if the problem recurs.
+
+    Examples:
+      p2pmods alarms clear 3f9a1c07
+      p2pmods alarms clear --all
+    """
     if everything == bool(names):
         raise UsageError(f"expected either alarm IDs or --all\nhint: list the IDs with `{suggest('alarms')}`")
     directory = data_directory(data)
@@ -85,7 +116,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
     report: ClearReport = {"cleared": [], "cleared_before": [], "frozen": []}
     if names:
         with connect_to_node(directory) as node:
-            report = node.post("clear", {"alarms": names})
+            report = node.post("clear", {"alarms": list(names)})
     if as_json:
         echo_json(report)
     else:

@@ -27,6 +27,7 @@ from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.go.goprivate import is_strict
 from p2pmods.cli.go.goproxy import redacted_value
 from p2pmods.cli.go.sumdb_fallback import fallback_problem
+from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import teammates_text
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.settings import settings_for
@@ -100,8 +101,15 @@ _LABELS: Final = {
 }
 
 
+@data_option
+@json_option
 def doctor(data: Path | None, *, as_json: bool) -> int:
-    """Run the checks and print the results. Return 1 if any fails. Never starts a node."""
+    """Checks your Go settings and the disk and, if the node is running, its upstream, clock, network, teams and
+    peers. Suggests a fix for each problem, and exits with status 1 if it finds any.
+
+    Examples:
+      p2pmods doctor
+    """
     directory, go = data_directory(data), _go_env()
     try:
         flags = {"data": str(directory)}

@@ -8,7 +8,10 @@ import sys
 import webbrowser
 from typing import TYPE_CHECKING
 
+import click
+
 from p2pmods.cli.commands.sharing.peers_offered_pause import require_running_node
+from p2pmods.cli.options import data_option
 from p2pmods.cli.terminal.output import echo, echo_err
 
 if TYPE_CHECKING:
@@ -16,10 +19,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+@click.option("--print", "show", is_flag=True, help="Print the link instead of opening a browser.")
+@data_option
 def open_dashboard(data: Path | None, *, show: bool) -> None:
-    """Open the dashboard. Print its link instead if `show` is set, over SSH, or if there is no browser.
+    """The dashboard is a live, read-only view of the running node's peers, transfers and cache. Each link to it works
+    once and expires after five minutes.
 
-    Raises UserError if no node is running.
+    Examples:
+      p2pmods open
+      p2pmods open --print
     """
     node = require_running_node(data)
     if not show and _has_display(os.environ):

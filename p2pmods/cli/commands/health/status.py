@@ -10,6 +10,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+import click
+
 from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
@@ -18,6 +20,7 @@ from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.refused_versions import refused_in_projects
+from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
 from p2pmods.cli.report.session_summary import missing_text, sources_text
@@ -85,8 +88,18 @@ HINT_MARKER = "replicate.hinted"  # The file in the data directory that exists o
 _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
 
+@click.option("-v", "--verbose", is_flag=True, help="Show the full report.")
+@data_option
+@json_option
 def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
-    """Print the status. Never starts a node."""
+    """Summarizes the node, Go's settings, your team, today's savings and any problems. --verbose adds the cache, the
+    traffic, recent `go` commands and failed downloads. The node does not have to be running.
+
+    Examples:
+      p2pmods status
+      p2pmods status --verbose
+      p2pmods status --json
+    """
     directory = data_directory(data)
     report = status_report_for(directory)
     _print_status(report, directory, as_json=as_json, verbose=verbose)

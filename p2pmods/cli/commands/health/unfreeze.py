@@ -5,10 +5,13 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
+import click
+
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory, opened_store
 from p2pmods.cli.commands.health.alarms import active_alarms, tree_rows
+from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.service.lifecycle import (
     installed_settings_for,
     load_node_settings,
@@ -28,8 +31,24 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
 
 
-def unfreeze(data: Path | None, *, trusts_local: bool, skip_confirmation: bool) -> None:
-    """Unfreeze the database and clear its alarm. The service's node is stopped meanwhile. Raises UserError."""
+@click.option(
+    "--trust",
+    type=click.Choice(["local", "conflicting"]),
+    default="local",
+    show_default=True,
+    help="Trust this one of the two trees that `p2pmods alarms show` lists.",
+)
+@yes_option
+@data_option
+def unfreeze(data: Path | None, trust: str, *, skip_confirmation: bool) -> None:
+    """The node freezes a checksum database that has signed two conflicting trees. First find out which tree other
+    users see. This command asks for confirmation, clears the alarm and restarts the node. The evidence is kept.
+
+    Examples:
+      p2pmods alarms unfreeze
+      p2pmods alarms unfreeze --trust conflicting
+    """
+    trusts_local = trust == "local"
     directory = data_directory(data)
     node, service = wait_and_find_node(directory), installed_settings_for(directory)
     alarms = [alarm for alarm in active_alarms(directory)["alarms"] if (alarm["facts"] or {}).get("frozen")]

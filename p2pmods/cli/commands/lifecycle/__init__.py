@@ -1,1 +1,4 @@
-"""The commands that start and stop a node. `up.py` runs one, and `service.py` keeps one in the background."""
+"""The commands that start and stop a node.
+
+`p2pmods up` begins in `node_process.py` and runs the node in `up.py`. `service.py` keeps a node in the background.
+"""

@@ -36,7 +36,12 @@ DEMO_TIMEOUT: Final = 60.0  # Seconds for the whole demo.
 
 
 def demo() -> int:
-    """Run the demo. Raises UserError if a step does not have the announced result."""
+    """Starts three nodes and a mock upstream on this machine and shows how they share modules. The demo needs neither
+    a network nor Go, and does not touch your settings.
+
+    Examples:
+      p2pmods demo
+    """
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with scratch_directory("demo") as root:
         echo("This demo shows how p2pmods nodes share Go modules, reject tampered ones and keep working offline.")

@@ -9,9 +9,12 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.options import data_option
 from p2pmods.cli.service.log_file import LOG_FILE, read_log
 from p2pmods.cli.service.managers import NAME, Systemd, manager_of
 from p2pmods.cli.service.settings import settings_for
@@ -27,8 +30,25 @@ MAX_LINE_LENGTH: Final = 4000  # characters
 CONTEXT_SIZE: Final = 4096  # Bytes by which `new_lines` recognizes its position in a log that was shortened.
 
 
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
+@click.option(
+    "-n",
+    "--lines",
+    type=click.IntRange(min=0),
+    default=50,
+    show_default=True,
+    metavar="N",
+    help="Print the last N lines.",
+)
+@data_option
 def show(data: Path | None, *, lines: int, follow: bool) -> int:
-    """Print the last `lines` lines of the log and, with `follow`, later ones too. Return the exit status."""
+    """This is the log of a node that runs as a service or in the background. `p2pmods up` prints its log on the
+    terminal instead.
+
+    Examples:
+      p2pmods logs
+      p2pmods logs -n 200 --follow
+    """
     directory = data_directory(data)
     log, settings = directory / LOG_FILE, settings_for(directory)
     if settings is None and (unit := unit_of(directory)):

@@ -25,6 +25,7 @@ from p2pmods.cli.client.settings_and_store import (
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.machine.setup import explain_stopped_node
 from p2pmods.cli.listen_port import ensure_free_port, goproxy_port, move_goproxy
+from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import activate, held_address, start_hint
 from p2pmods.cli.service.environment import extra_variables, variable_problems
@@ -77,10 +78,25 @@ if TYPE_CHECKING:
 _WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."
 
 
-def install(flags: Mapping[str, object]) -> None:
-    """Install the service with these flags and this environment's settings, and start it.
+def group() -> None:
+    """The service starts the node at login and restarts it after a crash. It is a systemd user unit on Linux, a
+    launchd agent on macOS and a scheduled task on Windows.
 
-    With systemd, it has socket activation only if the service that it replaces had it.
+    Examples:
+      p2pmods service install
+      p2pmods service status
+    """
+    print_group_help()
+
+
+@with_settings
+def install(flags: Mapping[str, object]) -> None:
+    """Saves the given node flags and this shell's p2pmods, Go, Git and proxy environment variables for the service.
+    Run the command again to change them. A node that is already running is stopped first.
+
+    Examples:
+      p2pmods service install
+      p2pmods service install --peer 10.1.2.3
     """
     data, before = data_directory_from_flags(flags), saved_settings()
     settings = settings_to_save(flags, os.environ, data)
@@ -136,7 +152,11 @@ def _rollback_on_failure(manager: ServiceManager) -> Iterator[None]:
 
 
 def remove() -> None:
-    """Stop the service's node and remove the service. The data directory is kept."""
+    """The cache and your Go settings are kept. To remove those too, use `p2pmods uninstall`.
+
+    Examples:
+      p2pmods service remove
+    """
     if not is_installed():
         echo("The service is not installed.")
         return
@@ -157,7 +177,11 @@ def remove() -> None:
 
 
 def start_quietly() -> None:
-    """Start the service's node unless it is running. This prints nothing, so that it suits a shell's startup file."""
+    """Unlike `p2pmods start`, this prints nothing, and does nothing while p2pmods is off.
+
+    Examples:
+      p2pmods service start
+    """
     if (saved := saved_settings()) is not None and is_off(saved.data):
         return
     settings = installed_settings()
@@ -173,8 +197,14 @@ def start_quietly() -> None:
         _check_lasting(node, settings.data)
 
 
+@data_option
 def start(data: Path | None) -> None:
-    """Start the node in the background unless it is running."""
+    """Uses the service if `p2pmods init` has installed one. Does nothing if the node is running, and does not make
+    the `go` command use it.
+
+    Examples:
+      p2pmods start
+    """
     directory = data_directory(data)
     _check_not_off(directory)
     node, is_new = ensure_running(directory)
@@ -247,8 +277,13 @@ def stop_for_good(data: Path) -> None:
     stop_node(node, data)
 
 
+@json_option
 def status(*, as_json: bool) -> int:
-    """Print whether the service is installed and since when its node has been running. Return 1 unless it is both."""
+    """Exits with status 1 unless it is both installed and running.
+
+    Examples:
+      p2pmods service status
+    """
     settings = read_settings(settings_file())
     location = manager_of(settings).installed()
     data = data_directory(None) if settings is None else settings.data
@@ -285,15 +320,23 @@ def status(*, as_json: bool) -> int:
 
 
 def run() -> int:
-    """Run the service's node and restart it after each failure, for the Windows task of an earlier release.
+    """The scheduled task on Windows runs this command.
 
-    With arguments, the command does not get here (see `__main__.py`).
+    Examples:
+      p2pmods service run
     """
+    # Only the task of an earlier release gets here. With arguments, `__main__.py` handles the command.
     return Restarter(start_record().path, node_command(Path(sys.executable))).run()
 
 
+@data_option
 def stop(data: Path | None) -> None:
-    """Stop the running node gracefully, and print what will start it again."""
+    """Waits for downloads in progress to finish. A service starts the node again at your next login and, after
+    `p2pmods init` or `p2pmods join`, at the next request from `go`. To keep it stopped, use `p2pmods off`.
+
+    Examples:
+      p2pmods stop
+    """
     directory = data_directory(data)
     node = wait_and_find_node(directory)
     if node is None:
@@ -331,8 +374,13 @@ def _explain_next_start(data: Path) -> None:
         echo(f"hint: {start_hint(data)}")
 
 
+@data_option
 def restart(data: Path | None) -> None:
-    """Restart the node through whatever runs it, or start the service's node if it is stopped."""
+    """This is `p2pmods stop` and `p2pmods start` in one step. Downloads in progress finish first.
+
+    Examples:
+      p2pmods restart
+    """
     version_check_pending.set(False)  # Its advice would be to run this command.
     directory = data_directory(data)
     _check_not_off(directory)

@@ -6,9 +6,12 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+import click
+
 from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
+from p2pmods.cli.options import Flags, has_subcommand, json_option, with_settings
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
 from p2pmods.config.changed_settings import restart_problem
@@ -24,6 +27,24 @@ if TYPE_CHECKING:
     from p2pmods.cli.service.settings import ServiceSettings
     from p2pmods.config import Config
     from p2pmods.config.policy.rules import Rule
+
+
+@json_option
+@with_settings
+def show_or_change(flags: Flags, *, as_json: bool) -> None:
+    """Without a subcommand, shows each setting and its source. In order of precedence, that is a flag, a P2PMODS_*
+    environment variable, config.toml, `go env` or the default. Secrets are hidden.
+
+    Examples:
+      p2pmods config
+      p2pmods config set disk_limit 20GB
+      p2pmods config unset disk_limit
+    """
+    if not has_subcommand(data=flags["data"]):
+        show(flags, as_json=as_json)
+    elif as_json or any(value is not None for key, value in flags.items() if key != "data"):
+        ctx = click.get_current_context()
+        ctx.fail(f"`config {ctx.invoked_subcommand}` accepts no flag other than --data")
 
 
 def show(flags: Mapping[str, object], *, as_json: bool) -> None:

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+import click
+
 from p2pmods.base.errors import UsageError, UserError, printable, problem_of
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
@@ -20,6 +22,7 @@ from p2pmods.cli.go.editor import apply, read_state
 from p2pmods.cli.go.goprivate import team_paths
 from p2pmods.cli.go.goproxy import mode_for_teams, plan_setup
 from p2pmods.cli.listen_port import ensure_free_port, is_free, move_socket
+from p2pmods.cli.options import complete_files, data_option
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.service.lifecycle import (
@@ -49,8 +52,32 @@ if TYPE_CHECKING:
 _IN_GOPROXY: Final = ("listen", "api_token")  # The settings that are part of the node's URL.
 
 
+def _complete_keys(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+    return [key for key in BY_KEY if key.startswith(incomplete)]
+
+
+@click.argument("key", metavar="KEY", shell_complete=_complete_keys)
+@data_option
+def unset(key: str, data: Path | None) -> None:
+    """Removes the setting from config.toml and restarts the node if it is running.
+
+    Examples:
+      p2pmods config unset cooldown
+    """
+    change_setting(key, None, data)
+
+
+@click.argument("key", metavar="KEY", shell_complete=_complete_keys)
+@click.argument("text", metavar="VALUE", shell_complete=complete_files)
+@data_option
 def change_setting(key: str, text: str | None, data: Path | None) -> None:
-    """Set `key` to `text`, or remove it if `text` is None, and apply that. Raises UserError."""
+    """Checks the value, saves it in config.toml and restarts the node if it is running. If the node cannot start, the
+    change is undone. Separate the items of a list with commas.
+
+    Examples:
+      p2pmods config set cooldown 7d
+      p2pmods config set peers 10.1.2.3,10.1.2.4
+    """
     token = tolerance.set(Tolerance(None))  # This command may be the one that repairs the file.
     try:
         directory = data_directory(data)

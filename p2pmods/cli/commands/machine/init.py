@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+import click
+
 from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.problems import HINT, Code
 from p2pmods.base.suggested_commands import suggest
@@ -32,10 +34,20 @@ from p2pmods.cli.commands.machine.init_plan import Request, make_plan, plan_go_s
 from p2pmods.cli.commands.machine.setup import setup_warnings
 from p2pmods.cli.commands.teams import build_cache
 from p2pmods.cli.commands.teams.team import print_invite
-from p2pmods.cli.commands.teams.team_plan import choose_team, exposure_lines, require_valid_ticket
+from p2pmods.cli.commands.teams.team_plan import choose_team, exposure_lines, new_recovery_code, require_valid_ticket
 from p2pmods.cli.go import editor
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.goproxy import Mode, node_url
+from p2pmods.cli.options import (
+    TEAM_HELP,
+    Flags,
+    build_cache_option,
+    patterns_option,
+    public_option,
+    with_default,
+    with_settings,
+    yes_option,
+)
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import start_hint
@@ -53,13 +65,12 @@ from p2pmods.node.swarm_runner import has_custom_sumdb
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from p2pmods.base.reports.mesh import InviteReport, SwarmReport
     from p2pmods.base.reports.team import IssuedInvite
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.commands.machine.init_plan import Plan, TeamChange
-    from p2pmods.cli.options import Flags
     from p2pmods.config import Config
 
 TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
@@ -69,7 +80,79 @@ LOCAL_NETWORK_TIMEOUT: Final = 2.0  # Seconds that a new node on macOS gets to t
 MAX_NAMED: Final = 4  # Maximum number of teammates that the result names.
 
 
-def init(request: Request, *, skip_confirmation: bool) -> None:
+@click.argument("team", metavar="[TEAM]", required=False)
+@patterns_option
+@public_option
+@build_cache_option
+@yes_option
+@with_settings
+def init(
+    flags: Flags,
+    team: str | None,
+    patterns: str | None,
+    *,
+    public: bool,
+    build_cache: bool | None,
+    skip_confirmation: bool,
+) -> None:
+    """Starts a node as a background service and makes the `go` command use it. Without TEAM, the node shares public
+    modules with any node on the LAN. With TEAM, also creates a team, shares only with it and prints the command that
+    teammates run to join. That team has no administrator, so prefer `p2pmods team create`.
+
+    Shows its plan and asks before it changes anything, and undoes its changes if a step fails. It is safe to run
+    again. `p2pmods uninstall` removes everything.
+
+    Examples:
+      p2pmods init
+      p2pmods init office
+      p2pmods init office --private git.corp.example --yes
+    """
+    request = Request(flags, name=team, private=patterns, public=public, build_cache=build_cache)
+    set_up_machine(request, skip_confirmation=skip_confirmation)
+
+
+@click.argument("words", metavar="INVITE", nargs=-1, required=True)
+@public_option
+@build_cache_option
+@yes_option
+@with_settings
+def join(
+    flags: Flags, words: Sequence[str], *, public: bool, build_cache: bool | None, skip_confirmation: bool
+) -> None:
+    """Does everything that `p2pmods init` does, but shares only with the team. INVITE is printed by `p2pmods team
+    create` and `p2pmods team invite`. Afterward, `go build` gets public and private modules from your teammates.
+
+    Examples:
+      p2pmods join office:vxxi4kabhqzg...
+      p2pmods join office:vxxi4kabhqzg... --build-cache --yes
+    """
+    request = Request(flags, invite=" ".join(words), public=public, build_cache=build_cache)
+    set_up_machine(request, skip_confirmation=skip_confirmation)
+
+
+@click.argument("team", metavar="NAME")
+@patterns_option
+@public_option
+@build_cache_option
+@yes_option
+@with_settings
+def create_team(
+    flags: Flags, team: str, patterns: str | None, *, public: bool, build_cache: bool | None, skip_confirmation: bool
+) -> None:
+    """Does everything that `p2pmods init` does, shares only with the team, and prints the command that teammates run
+    to join. It also prints the recovery code, which you need to add or replace an administrator. Keep it safe.
+
+    Examples:
+      p2pmods team create office
+      p2pmods team create office --private git.corp.example --yes
+    """
+    request = Request(
+        flags, team, patterns, public=public, build_cache=build_cache, recovery_code=new_recovery_code()
+    )
+    set_up_machine(request, skip_confirmation=skip_confirmation)
+
+
+def set_up_machine(request: Request, *, skip_confirmation: bool) -> None:
     """Print the plan, ask for confirmation, carry it out and print the checked result. Raises UserError."""
     may_ask = not skip_confirmation and sys.stdin.isatty()
     plan = make_plan(request, may_ask=may_ask)
@@ -125,13 +208,27 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         print(f"p2pmods join {format_invite(invite)}", flush=True)  # Never wrap the invite.
 
 
-def repeat_for_team(flags: Flags, name: str | None, *, public: bool | None, skip_confirmation: bool) -> None:
-    """Run `init` for a team that this machine is in. If `public` is None, the public swarm stays as it is."""
+@click.option(
+    "--public/--no-public",
+    default=None,
+    help=with_default("Also share public modules with nodes outside the team.", "unchanged"),
+)
+@click.option("--team", "team_name", metavar="NAME", help=TEAM_HELP)  # `name` is a node flag.
+@yes_option
+@with_settings
+def repeat_for_team(flags: Flags, team_name: str | None, *, public: bool | None, skip_confirmation: bool) -> None:
+    """Saves this shell's variables for the service, repairs Go's settings, and asks again whether to share private
+    modules. This machine stays in the team.
+
+    Examples:
+      p2pmods team setup
+      p2pmods team setup --no-public --yes
+    """
     config = load_settings(flags, show_notices=False)
-    team = choose_team(config.data, name)
+    team = choose_team(config.data, team_name)
     if public is None:
         public = read_memberships(config).public
-    init(Request(flags, team.name, public=public), skip_confirmation=skip_confirmation)
+    set_up_machine(Request(flags, team.name, public=public), skip_confirmation=skip_confirmation)
 
 
 def _print_steps(steps: list[str]) -> None:

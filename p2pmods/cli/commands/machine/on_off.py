@@ -26,6 +26,7 @@ from p2pmods.cli.go.goproxy import (
     redacted_value,
     require_effect,
 )
+from p2pmods.cli.options import data_option
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.lifecycle import disable_service, follow_strict_mode, load_node_settings
 from p2pmods.cli.service.lingering import follow_lingering
@@ -45,8 +46,14 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
 
 
+@data_option
 def off(data: Path | None) -> None:
-    """Take the node out of Go's settings, stop it, and keep it from starting again. Raises UserError."""
+    """Restores your previous GOPROXY, stops the node and keeps it from starting at login. Your team's private module
+    paths stay in GOPRIVATE, so that `go` does not send them to public servers. `p2pmods on` undoes this.
+
+    Examples:
+      p2pmods off
+    """
     directory = data_directory(data)
     was_off, is_set_up = is_off(directory), is_in_go_settings(directory)
     if not (was_off or is_set_up or is_locked(directory) or settings_for(directory)):
@@ -85,8 +92,13 @@ def _leave_go_settings(data: Path) -> list[tuple[str, str]]:
     return [*rows, ("GOPRIVATE", f"still has {private}, so that these paths stay private")] if private else rows
 
 
+@data_option
 def on(data: Path | None) -> None:
-    """Start the node, and restore what `off` removed from Go's settings. Raises UserError."""
+    """Undoes `p2pmods off`: starts the node, restores its service and makes the `go` command use it as before.
+
+    Examples:
+      p2pmods on
+    """
     directory = data_directory(data)
     record = read_off_record(directory)
     if record is None and read_setup_record(directory) is None and settings_for(directory) is None:

@@ -8,7 +8,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from p2pmods.base.errors import UserError
+import click
+
+from p2pmods.base.errors import UsageError, UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
@@ -40,6 +42,7 @@ from p2pmods.cli.go.goproxy import (
 )
 from p2pmods.cli.go.sumdb_fallback import fallback_problem
 from p2pmods.cli.listen_port import ensure_free_port, replacement_port
+from p2pmods.cli.options import Flags, json_option, with_settings
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.service.lifecycle import follow_strict_mode
@@ -61,7 +64,33 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
 
 
-def setup(flags: Mapping[str, object], *, strict: bool) -> None:
+@click.option("--strict", is_flag=True, help="Use only the node, with no fallback proxy.")
+@click.option("--undo", "is_undo", is_flag=True, help="Restore your previous Go settings.")
+@click.option("--print", "is_preview", is_flag=True, help="Show the change without making it.")
+@json_option
+@with_settings
+def setup(flags: Flags, *, strict: bool, is_undo: bool, is_preview: bool, as_json: bool) -> None:
+    """Puts the node first in GOPROXY with `go env -w`, so that you no longer need `p2pmods run`. If the node is not
+    running, `go` falls back to your previous proxy. This is one step of `p2pmods init`, and `p2pmods off` undoes it.
+
+    Examples:
+      p2pmods setup
+      p2pmods setup --print  # preview the change
+      p2pmods setup --undo   # restore your previous GOPROXY
+    """
+    if is_undo and (strict or is_preview):
+        raise UsageError(f"--undo cannot be combined with --strict or --print\nhint: run `{suggest('setup --undo')}`")
+    if as_json and not is_preview:
+        raise UsageError(f"--json requires --print\nhint: run `{suggest('setup --print --json')}`")
+    if is_preview:
+        show(flags, strict=strict, as_json=as_json)
+    elif is_undo:
+        undo(flags)
+    else:
+        _use_node(flags, strict=strict)
+
+
+def _use_node(flags: Mapping[str, object], *, strict: bool) -> None:
     """Put the node first in GOPROXY and record the old value."""
     ensure_free_port(flags)
     config = load_settings(flags, show_notices=False)

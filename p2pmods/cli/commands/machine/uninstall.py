@@ -19,6 +19,7 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.lifecycle.service import stop_for_good
 from p2pmods.cli.commands.machine import setup as setup_command
 from p2pmods.cli.commands.teams import build_cache, team_leave
+from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.service import lifecycle, lingering
 from p2pmods.cli.service.settings import saved_settings
 from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
@@ -60,10 +61,14 @@ class _Part:
     action: str = ""
 
 
+@yes_option
+@data_option
 def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
-    """List what will be removed, ask for confirmation and remove it, continuing after failures.
+    """Lists what it will remove and asks for confirmation. It then restores your Go settings, stops the node, deletes
+    the data directory and config.toml, and prints the command that removes the program itself.
 
-    Return 1 if anything remains.
+    Examples:
+      p2pmods uninstall
     """
     service_settings = saved_settings()
     directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import click
 import httpx
 
 from p2pmods.base.errors import MalformedData, P2pmodsError, describe_error, printable
@@ -20,6 +22,7 @@ from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.commands.building.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
 from p2pmods.cli.terminal.output import echo, size, warn, with_retry_hint
 from p2pmods.cli.terminal.progress import progress
@@ -34,7 +37,6 @@ from p2pmods.store.files.manifests import manifest_name, read_manifest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
-    from pathlib import Path
 
     from p2pmods.base.reports.sessions import ServedReport
     from p2pmods.go.sumdb.note import Verifier
@@ -96,8 +98,18 @@ class SessionFiles:
         return b"".join(self.stream(name))
 
 
-def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> int:
-    """Download what `targets` need and write it to `directory`. Return 1 if anything could not be exported."""
+@click.argument("directory", metavar="DIR", type=Path, shell_complete=complete_files)
+@click.argument("targets", metavar="[PROJECT...]", nargs=-1, shell_complete=complete_files)
+@with_settings
+def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str]) -> int:
+    """Downloads what each PROJECT (default: the current directory) needs and writes it to DIR, which must exist. On
+    another machine, `go` can build from it with GOPROXY=file://DIR, without p2pmods or a network. PROJECT can be any
+    target of `p2pmods get`.
+
+    Examples:
+      p2pmods export /media/usb
+      p2pmods export /media/usb ~/src/api ~/src/web
+    """
     tree = ProxyTree(directory)
     tree.check_writable()
     sumdb = load_settings(flags, show_notices=False).sumdb

@@ -11,6 +11,7 @@ from collections import Counter
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
+import click
 import trio
 
 from p2pmods.base.errors import UserError, printable
@@ -20,6 +21,7 @@ from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.building.get import EXIT_FAILURE, print_failures
 from p2pmods.cli.modules.import_batch import import_batch
 from p2pmods.cli.modules.import_sources import open_source
+from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import counted_files, join_with_and
 from p2pmods.cli.terminal.output import echo, plural, size
 from p2pmods.cli.terminal.progress import live_text
@@ -38,8 +40,25 @@ MAX_FAILURES: Final = 1000  # Failures whose reasons are kept. The summary count
 MAX_PATHS_SHOWN: Final = 5
 
 
+@click.argument("location", metavar="SOURCE", shell_complete=complete_files)
+@click.option(
+    "--trust-private",
+    "trusts_private",
+    is_flag=True,
+    help="Accept private modules without verification, and serve them as if they were published on this node.",
+)
+@with_settings
 def import_modules(flags: Mapping[str, object], location: str, *, trusts_private: bool) -> int:
-    """Import every module file at `location`, continuing past failures. Return 1 if there was any."""
+    """SOURCE is a directory or a bucket URL that `p2pmods export`, a seed or Athens wrote, or a copy of
+    $GOMODCACHE/cache/download. Files that contradict the checksum database are rejected. A file that cannot be
+    verified is served only to builds whose go.sum lists its hash.
+
+    List your private modules in GOPRIVATE first, because all other paths are looked up in the checksum database.
+
+    Examples:
+      p2pmods import /media/usb
+      p2pmods import s3://athens --trust-private
+    """
     source, totals = open_source(location), Totals()
     private = load_private(flags, os.environ)
     options = {"offline": load_offline(flags, os.environ), "trust_private": trusts_private}

@@ -11,6 +11,7 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.base.problems import HINT, Problem
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import (
     NOT_RUNNING,
     ONLINE_STATES,
@@ -56,8 +57,15 @@ _STATES: Final = {
 }
 
 
+@data_option
+@json_option
 def peers(data: Path | None, *, as_json: bool) -> None:
-    """Print the peers. Never starts a node."""
+    """Shows each peer's name, team, state, address, round-trip time and version. If there are no peers, it explains
+    why.
+
+    Examples:
+      p2pmods peers
+    """
     node = find_node(data_directory(data))
     empty_report: PeersReport = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
     report = empty_report if node is None else node.get("peers")
@@ -141,8 +149,15 @@ def _peer_row(
     )
 
 
+@data_option
+@json_option
 def offered(data: Path | None, *, as_json: bool) -> None:
-    """Print what peers can download from the running node. Raises UserError if no node is running."""
+    """Any peer can download the public modules. Only teammates can download the private modules, the compiled
+    packages, and other files whose hash is in their go.sum.
+
+    Examples:
+      p2pmods offered
+    """
     report = require_running_node(data).get("offered")
     if as_json:
         echo_json(report)
@@ -211,7 +226,30 @@ def _total_text(files: Sequence[OfferedFile], noun: str) -> str:
     return f"{plural(modules, noun)}{bare} ({size(sum(file['bytes'] for file in files))})"
 
 
-def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:
+@data_option
+@json_option
+def pause(data: Path | None, *, as_json: bool) -> None:
+    """The node stops offering and uploading files, but still downloads from peers. The pause lasts until you run
+    `p2pmods resume` or restart the node.
+
+    Examples:
+      p2pmods pause
+    """
+    _set_paused(data, paused=True, as_json=as_json)
+
+
+@data_option
+@json_option
+def resume(data: Path | None, *, as_json: bool) -> None:
+    """Undoes `p2pmods pause`, so that the node offers and uploads files again.
+
+    Examples:
+      p2pmods resume
+    """
+    _set_paused(data, paused=False, as_json=as_json)
+
+
+def _set_paused(data: Path | None, *, paused: bool, as_json: bool) -> None:
     """Pause or resume uploads. Raises UserError if no node is running or peer sharing is off."""
     mesh = require_running_node(data).post("pause", {"paused": paused})["mesh"]
     if mesh["state"] == "off":

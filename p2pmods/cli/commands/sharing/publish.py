@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import getpass
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
-from p2pmods.base.errors import printable
+import click
+
+from p2pmods.base.errors import UsageError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
+from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.terminal.output import echo, echo_json, warn
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import ensure_publish_token
@@ -21,18 +25,39 @@ from p2pmods.go.gomod.h1 import hash_go_mod
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from pathlib import Path
 
     from p2pmods.base.reports.modules import PublishReport
 
 _UPLOAD_ROUTE: Final = "/api/packages/-/go/upload"
 
 
-def publish(flags: Mapping[str, object], version: str, directory: Path, *, is_public: bool, as_json: bool) -> None:
-    """Build the module zip, upload it to the node and print how others can get it.
+@click.argument("version", metavar="VERSION", required=False)
+@click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
+@click.option(
+    "--public",
+    "is_public",
+    is_flag=True,
+    help="Allow a public module path if the hash matches the checksum database.",
+)
+@click.option("--token", is_flag=True, help="Print the token for HTTP uploads, such as from CI, and exit.")
+@json_option
+@with_settings
+def publish(
+    flags: Mapping[str, object], version: str | None, directory: Path, *, is_public: bool, token: bool, as_json: bool
+) -> None:
+    """Builds a module zip from the last commit in DIR (default: the current directory) and adds it to the node's
+    cache as VERSION. Its hash is the same as if you had pushed the tag. The module path must be private, for example
+    through GOPRIVATE.
 
-    Raises UserError if `go` would reject the zip, or if the version already exists with different content.
+    Examples:
+      p2pmods publish v1.2.3
+      p2pmods publish v1.2.3 ~/src/lib
     """
+    if token:
+        echo(ensure_publish_token(data_directory_from_flags(flags)))
+        return
+    if version is None:
+        raise UsageError(f"missing argument VERSION\nhint: specify a version, as in `{suggest('publish v1.2.3')}`")
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
     tree = open_tree(directory)
@@ -75,8 +100,3 @@ def _print_result(report: PublishReport) -> None:
             "other machines cannot download it, because no team shares this module path"
             f"\nhint: run `{suggest('team create NAME')}` to create a team that shares your GOPRIVATE modules"
         )
-
-
-def show_token(flags: Mapping[str, object]) -> None:
-    """Print the token with which other programs can upload modules, creating it if there is none."""
-    echo(ensure_publish_token(data_directory_from_flags(flags)))

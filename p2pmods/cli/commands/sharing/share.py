@@ -10,19 +10,22 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UsageError, UserError, describe_error, printable
 from p2pmods.builds.projects.required_files import installed_go
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.building.get import get
+from p2pmods.cli.options import with_default, with_settings
 from p2pmods.cli.terminal.output import echo, plural, size, table, with_retry_hint
 from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.version_list import parse_list
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from p2pmods.base.reports.status import ShareReport
     from p2pmods.cli.client.control_api import RunningNode
@@ -36,8 +39,33 @@ MAX_NAMED: Final = 3  # Maximum number of modules named for each client.
 _GO_RELEASE: Final = re.compile(r"go(1\.[0-9]+)((?:\.|rc|beta)[0-9]+)?")
 
 
-def share(flags: Mapping[str, object], wanted: list[str], systems: str, address: str | None) -> int:
-    """Share until Ctrl-C. First download `wanted`, which are toolchains for `systems` or targets as for `get`."""
+@click.option(
+    "--get",
+    "wanted",
+    metavar="TARGET",
+    multiple=True,
+    help=with_default("Prefetch a Go toolchain, such as go1.26, or a target of `p2pmods get`; repeatable.", "none"),
+)
+@click.option(
+    "--for",
+    "systems",
+    metavar="LIST",
+    default="windows,macos,linux",
+    show_default=True,
+    help="Prefetch toolchains for these operating systems.",
+)
+@click.option(
+    "--address", metavar="IP", help=with_default("Use this IP address of this machine.", "detected automatically")
+)
+@with_settings
+def share(flags: Mapping[str, object], wanted: Sequence[str], systems: str, address: str | None) -> int:
+    """Serves the verified public modules and Go toolchains in your cache to the LAN over plain HTTP until you press
+    Ctrl-C, for example in a classroom. It prints the GOPROXY setting for the other machines.
+
+    Examples:
+      p2pmods share
+      p2pmods share --get . --get go1.26  # prefetch a project and Go itself
+    """
     with leased_node(flags) as node:
         if wanted and (status := _fetch(node, {"data": flags["data"]}, wanted, systems)) != 0:
             return status
@@ -55,7 +83,7 @@ def share(flags: Mapping[str, object], wanted: list[str], systems: str, address:
     return 0
 
 
-def _fetch(node: RunningNode, flags: Mapping[str, object], wanted: list[str], systems: str) -> int:
+def _fetch(node: RunningNode, flags: Mapping[str, object], wanted: Sequence[str], systems: str) -> int:
     unknown = [name for name in systems.split(",") if name not in SYSTEMS]
     if unknown:
         raise UsageError(

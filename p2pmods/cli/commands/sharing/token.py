@@ -6,12 +6,16 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING
+
+import click
 
 from p2pmods.base.errors import UsageError, UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import DamagedFile
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
+from p2pmods.cli.options import complete_files, data_option, json_option, print_group_help, with_default
 from p2pmods.cli.terminal.output import date, echo, echo_err, echo_json, table, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.load import load_tokens_path
@@ -20,8 +24,6 @@ from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import AuditLog
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from p2pmods.base.reports.tokens import TokenListReport, TokenReport
 
 _SCOPES = {"public": "public modules", "private": "public and private modules"}
@@ -50,8 +52,39 @@ class _Target:
             AuditLog(Layout(self.data).audit, time.time).token_changed(event, name, scope)
 
 
+_tokens_file_option = click.option(
+    "--file",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=Path),
+    shell_complete=complete_files,
+    help=with_default("Use this tokens file, such as one for a Kubernetes Secret.", "the tokens_file setting"),
+)
+
+
+def group() -> None:
+    """A token lets a machine that has only `go` use this node as its GOPROXY. The node stores a hash of each token,
+    and notices changes within a second. It does not have to be running.
+
+    Examples:
+      p2pmods token create ci
+      p2pmods token revoke ci
+    """
+    print_group_help()
+
+
+@click.argument("name", metavar="NAME")
+@click.option("--private", "is_private", is_flag=True, help="Allow private modules as well as public ones.")
+@_tokens_file_option
+@data_option
+@json_option
 def create(name: str, data: Path | None, file: Path | None, *, is_private: bool, as_json: bool) -> None:
-    """Create a token. Only the token goes to stdout, so that a script can capture it."""
+    """Only the token is printed on standard output, so a script can capture it. Clients send it as a Bearer token, or
+    as the password of Basic authentication with any user name.
+
+    Examples:
+      p2pmods token create ci
+      p2pmods token create alice --private
+    """
     secret = new_secret()
     try:
         token = Token(name, "private" if is_private else "public", int(time.time()), hash_secret(secret))
@@ -81,8 +114,15 @@ def create(name: str, data: Path | None, file: Path | None, *, is_private: bool,
     echo_err("Then run `go env -w GOPROXY=https://HOST:PORT`. Other tools can send it as a Bearer token.")
 
 
+@_tokens_file_option
+@data_option
+@json_option
 def show(data: Path | None, file: Path | None, *, as_json: bool) -> None:
-    """List the tokens."""
+    """The tokens themselves cannot be shown, because only their hashes are stored.
+
+    Examples:
+      p2pmods token list
+    """
     target = _Target.find(data, file)
     try:
         tokens = read_tokens(target.file)
@@ -101,8 +141,16 @@ def show(data: Path | None, file: Path | None, *, as_json: bool) -> None:
         echo(f"There are no tokens in {target.file}.\nhint: create one with `{target.hint('token create NAME')}`")
 
 
+@click.argument("name", metavar="NAME")
+@_tokens_file_option
+@data_option
+@json_option
 def revoke(name: str, data: Path | None, file: Path | None, *, as_json: bool) -> None:
-    """Revoke the token with this name."""
+    """A running node rejects the token within a second, even on connections that are already open.
+
+    Examples:
+      p2pmods token revoke ci
+    """
     target = _Target.find(data, file)
     token, shown = None, printable(name, 64)
     with suppress(DamagedFile):  # It is replaced, so that a repair cannot bring the token back unnoticed.

@@ -7,10 +7,13 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.go.trimpath import add_trimpath, plan_trimpath, remove_trimpath
+from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
 from p2pmods.config.build_cache_switch import FILE_NAME, disable, enable, goflags_edit, is_on, wrote_trimpath
@@ -37,11 +40,36 @@ TRIMPATH_NOTICE: Final = (
 )
 
 
-def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = False) -> None:
-    """Enable sharing. On a terminal, ask for consent first unless `skip_confirmation` is set.
+def group() -> None:
+    """The node copies packages that teammates have compiled into your build cache (GOCACHE), so that `go` does not
+    have to compile them again. This is off by default.
 
-    `trimpath` is whether to add -trimpath to Go's env file. If it is None, the user is asked that too, or the flag is
-    not added if no questions are asked.
+    Examples:
+      p2pmods build-cache on --trimpath
+      p2pmods build-cache status
+      p2pmods build-cache off
+    """
+    print_group_help()
+
+
+@click.option(
+    "--trimpath/--no-trimpath",
+    default=None,
+    help=with_default(
+        "Add -trimpath to GOFLAGS. Without it, only the standard library is shared.",
+        "ask on a terminal, otherwise no",
+    ),
+)
+@click.option("--yes", "skip_confirmation", is_flag=True, help="Do not ask for confirmation.")
+@data_option
+def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = False) -> None:
+    """The node shares compiled packages of the standard library and of your dependencies with teammates, never your
+    project's own code. No checksum covers compiled code, so a teammate could use it to run programs as you. Enable it
+    only if you trust your team.
+
+    Examples:
+      p2pmods build-cache on
+      p2pmods build-cache on --trimpath --yes
     """
     directory, may_ask = data_directory(data), sys.stdin.isatty() and not skip_confirmation
     echo(f"{DOWNLOAD_NOTICE}\n\n{UPLOAD_NOTICE}\n")
@@ -61,7 +89,13 @@ def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = Fa
         echo(_trimpath_hint(is_overridden=wants_trimpath))
 
 
+@data_option
 def off(data: Path | None) -> None:
+    """Removes teammates' packages from your build cache, and removes -trimpath from GOFLAGS if p2pmods added it.
+
+    Examples:
+      p2pmods build-cache off
+    """
     directory = data_directory(data)
     if is_on(directory):
         echo(f"Disabled the shared build cache: {undo(directory)}.")
@@ -69,8 +103,14 @@ def off(data: Path | None) -> None:
         echo("The shared build cache is already disabled.")
 
 
+@data_option
+@json_option
 def status(data: Path | None, *, as_json: bool) -> None:
-    """Print whether compiled packages are shared, how many, and what prevents it. Never starts a node."""
+    """Also explains what prevents sharing, such as a missing -trimpath. The node does not have to be running.
+
+    Examples:
+      p2pmods build-cache status
+    """
     report = _status_report(data_directory(data))
     if as_json:
         echo_json(report)

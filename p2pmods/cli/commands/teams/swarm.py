@@ -13,6 +13,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
+import click
+
 from p2pmods.base.errors import UsageError, UserError, printable, problem_of
 from p2pmods.base.problems import HINT, Problem
 from p2pmods.base.suggested_commands import suggest
@@ -24,6 +26,7 @@ from p2pmods.cli.commands.teams.team_plan import exposure_lines, require_valid_t
 from p2pmods.cli.go.editor import ADDED_FILE, Stage, apply, read_added, read_state
 from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
 from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
+from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.lifecycle import follow_strict_mode
@@ -57,11 +60,31 @@ MAX_OFFLINE_SHOWN: Final = 30
 JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 
 
-def create(name: str, data: Path | None, private: str | None) -> None:
-    """Create a team, or reuse the existing one of that name, and print its invite as the last line on stdout.
+def group() -> None:
+    """A swarm is a group of nodes that share modules: the public swarm, or a team. A team that these commands create
+    has no administrator. To set up a whole machine, use `p2pmods team create NAME` or `p2pmods join INVITE`.
 
-    `private` has the patterns of the module paths that the team shares. If it is None, a new team takes them from
-    GOPRIVATE and an existing team keeps its own.
+    Examples:
+      p2pmods swarm create office  # on one machine; prints an invite
+      p2pmods swarm join INVITE    # on the others
+    """
+    print_group_help()
+
+
+@click.argument("name", metavar="NAME")
+@click.option(
+    "--private",
+    metavar="LIST",
+    help=with_default("Share the private modules that match these patterns; '' shares none.", "your GOPRIVATE"),
+)
+@data_option
+def create(name: str, data: Path | None, private: str | None) -> None:
+    """The last line of the output is the command that teammates run to join. Anyone who has it can join, so keep it
+    secret. If this node is already in the team NAME, its invite is printed again.
+
+    Examples:
+      p2pmods swarm create office
+      p2pmods swarm create office --private git.corp.example
     """
     directory = data_directory(data)
     existing = read_joined_swarms(directory)
@@ -96,8 +119,15 @@ def _print_invite(directory: Path, swarm: PrivateSwarm) -> None:
     print(f"p2pmods {command} {format_invite(swarm)}", flush=True)  # Never wrap the invite.
 
 
+@click.argument("name", metavar="NAME")
+@data_option
 def invite(name: str, data: Path | None) -> None:
-    """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
+    """Anyone who has it can join, so keep it secret. In a team with an administrator, this is `p2pmods team invite`.
+    In any other, every teammate can print the invite.
+
+    Examples:
+      p2pmods swarm invite office
+    """
     swarm, problem = _require_team(data_directory(data), name)
     if swarm.team_id:
         team.invite(name, data, None, None, ())
@@ -141,13 +171,25 @@ def _not_connected_message(problem: str | None, node: object) -> str | None:
     return f"warning: the node {state} to the team: {problem}"
 
 
-def rotate(name: str, data: Path | None, without: Sequence[str] | str | None, *, online_only: bool = False) -> None:
-    """Change a team's secret, send it to the online teammates, list the offline ones and print the new invite.
+@click.argument("name", metavar="NAME")
+@click.option(
+    "--without",
+    metavar="NODE",
+    multiple=True,
+    help=with_default("Revoke the teammate with this name, node ID or ID prefix. Can be repeated.", "none"),
+)
+@click.option("--online-only", is_flag=True, help="Exclude all offline teammates too. They then need the new invite.")
+@data_option
+def rotate(name: str, data: Path | None, without: Sequence[str], *, online_only: bool) -> None:
+    """Replaces the team's secret and sends the new one to all teammates, except those given with --without. Teammates
+    who are offline get it when they return within 30 days, so name a lost machine even if it is offline. The node
+    must be running. In a team with an administrator, this does what `p2pmods team remove` does.
 
-    `without` has the names or IDs of the teammates who must not get the new secret. If `online_only` is set,
-    the offline teammates do not get it either.
+    Examples:
+      p2pmods swarm rotate office --without fpqapaj7  # revoke a machine
+      p2pmods swarm rotate office                     # revoke old invites
     """
-    prefixes = [prefix.strip().lower() for prefix in ([without] if isinstance(without, str) else without or ())]
+    prefixes = [prefix.strip().lower() for prefix in without]
     if not all(prefixes):
         raise UsageError(f"--without is empty\nhint: pass a name or a node ID, as shown by `{suggest('swarm list')}`")
     directory = data_directory(data)
@@ -191,8 +233,18 @@ def _label(member: OfflineMember, names: Mapping[str, str]) -> str:
     return node_label(node, {node: names.get(node) or printable(member["name"] or "")})
 
 
-def join(invite_text: str, data: Path | None) -> None:
-    """Join the team of a pasted invite, and print whether any teammate is online. `public` needs no invite."""
+@click.argument("words", metavar="INVITE", nargs=-1, required=True)
+@data_option
+def join(words: Sequence[str], data: Path | None) -> None:
+    """INVITE is printed by `p2pmods swarm create` and `p2pmods swarm invite`; NAME:SECRET works too. If the team
+    shares private modules, their patterns are added to your GOPRIVATE. Unlike `p2pmods join`, this does not start a
+    node, change GOPROXY or leave the public swarm.
+
+    Examples:
+      p2pmods swarm join office:vxxi4kabhqzg...
+      p2pmods swarm join public
+    """
+    invite_text = " ".join(words)
     if invite_text.strip().lower() == PUBLIC:
         _join_public(data_directory(data))
         return
@@ -348,8 +400,14 @@ def _swarm_reports(directory: Path) -> list[SwarmReport]:
         return list(node.get("swarms")["swarms"])
 
 
+@data_option
+@json_option
 def show(data: Path | None, *, as_json: bool) -> None:
-    """Print the swarms."""
+    """Also shows this node's address in each swarm and the private module patterns that each team shares.
+
+    Examples:
+      p2pmods swarm list
+    """
     directory = data_directory(data)
     read_or_tolerate(read_joined_swarms, directory)  # A running node would not notice that the file is broken.
     found = _swarm_reports(directory)
@@ -403,8 +461,16 @@ def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
     return lines
 
 
+@click.argument("name", metavar="NAME")
+@data_option
 def leave(name: str, data: Path | None) -> None:
-    """Leave a team or the public swarm. Raises UserError if the node has not joined that team."""
+    """Deletes the team's secret from this machine, and removes the patterns that were added to your GOPRIVATE for the
+    team. After leaving the public swarm, the node shares only with its teams.
+
+    Examples:
+      p2pmods swarm leave office
+      p2pmods swarm leave public
+    """
     directory = data_directory(data)
     saved = read_or_tolerate(read_joined_swarms, directory)
     if name == PUBLIC:

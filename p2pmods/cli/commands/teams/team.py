@@ -10,12 +10,15 @@ import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UsageError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.teams.team_plan import choose_team
+from p2pmods.cli.options import data_option, json_option, print_group_help, team_option, with_default
 from p2pmods.cli.report.mesh import state_text
 from p2pmods.cli.terminal.output import (
     ago,
@@ -80,6 +83,31 @@ def labels(report: TeamReport) -> dict[str, str]:
     return {member["node_id"]: label(member) for member in report["members"]}
 
 
+def group() -> None:
+    """Teammates share modules and keep copies of each other's projects, so that builds work when the internet or your
+    Git host is down. An administrator invites and removes members, and sets one policy for all of them.
+
+    Examples:
+      p2pmods team create office  # prints the command that teammates run to join
+      p2pmods team list
+    """
+    print_group_help()
+
+
+@click.option("--expires", metavar="TIME", help=with_default("Expire after this time, such as 30s or 12h.", "7d"))
+@click.option(
+    "--ci", metavar="LABEL", help=with_default("Print a value for P2PMODS_SWARM in CI jobs, with this label.", "none")
+)
+@click.option(
+    "--address",
+    "hosts",
+    metavar="HOST[:PORT]",
+    multiple=True,
+    help=with_default("Add this address of a member, such as a server's host name. Can be repeated.", "none"),
+)
+@click.option("--revoke", is_flag=True, help="First void all open invites except CI values, if one has leaked.")
+@team_option
+@data_option
 def invite(
     name: str | None,
     data: Path | None,
@@ -89,9 +117,12 @@ def invite(
     *,
     revoke: bool = False,
 ) -> None:
-    """Print a new invite, or a CI value with the label `ci`, as the last line on stdout.
+    """Any number of machines can join with an invite until it expires, while any member is online. A CI value does
+    not expire and survives removals. Its jobs are not members, and their signatures are not trusted.
 
-    With `revoke`, first void the open invites.
+    Examples:
+      p2pmods team invite --expires 12h
+      p2pmods team invite --ci github --address seed.corp.example
     """
     if ci is not None and revoke:
         raise UsageError("--revoke does not apply to CI values", hint=f"run `{suggest('team remove LABEL')}`")
@@ -149,8 +180,16 @@ def _parse_addresses(hosts: Sequence[str], node: RunningNode, name: str) -> list
         raise UsageError(f"invalid value for --address: {printable(str(error))}") from error
 
 
+@team_option
+@data_option
+@json_option
 def show(name: str | None, data: Path | None, *, as_json: bool) -> None:
-    """Print the members and the open invites."""
+    """Shows each member's role, when this machine last saw it, its version of p2pmods, and whether it has the current
+    policy.
+
+    Examples:
+      p2pmods team list
+    """
     directory = data_directory(data)
     team = choose_team(directory, name)
     with connect_to_node(directory) as node:

@@ -18,6 +18,7 @@ from p2pmods.cli.commands.machine import setup
 from p2pmods.cli.commands.teams import build_cache, swarm
 from p2pmods.cli.commands.teams.team import teammates
 from p2pmods.cli.commands.teams.team_plan import choose_team, current_teams
+from p2pmods.cli.options import data_option, team_option, yes_option
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.store.datadir.identity_file import saved_node_id
@@ -31,8 +32,16 @@ if TYPE_CHECKING:
     from p2pmods.config.joined_swarms import PrivateSwarm
 
 
+@team_option
+@yes_option
+@data_option
 def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Leave a team and tell its members. If the node is then in no swarm, take it out of Go's settings too."""
+    """Tells the online members, and deletes the team's secret from this machine. If the node is in no other swarm,
+    the `go` command stops using it.
+
+    Examples:
+      p2pmods team leave
+    """
     directory = data_directory(data)
     team = choose_team(directory, name)
     flags = {"data": str(directory)}

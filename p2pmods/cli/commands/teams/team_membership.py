@@ -6,6 +6,8 @@ import getpass
 import sys
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from p2pmods.base.errors import UsageError, UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.teams.team import (
@@ -16,6 +18,7 @@ from p2pmods.cli.commands.teams.team import (
     print_last_contact,
     require_admin,
 )
+from p2pmods.cli.options import data_option, print_group_help, team_option, yes_option
 from p2pmods.cli.terminal.output import echo, plural, print_messages, require_yes, table
 from p2pmods.config.machine_labels import find_member, matching_members, short_id
 from p2pmods.node.control.team_health import list_machines
@@ -38,8 +41,18 @@ def _machines(report: TeamReport) -> dict[str, TeamMember | NonMember]:
     return {item["node_id"]: item for item in (*report["members"], *report.get("non_members", ()))}
 
 
+@click.argument("member", metavar="NAME")
+@team_option
+@yes_option
+@data_option
 def remove(member: str, name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Remove a machine or a CI value, after showing what that does."""
+    """NAME is a machine's name or ID, or the label of a CI value. The machine may also be one that has left, or that
+    waits for approval. This changes the team's secret, and voids all open invites except CI values. Offline members
+    get the new secret when they return.
+
+    Examples:
+      p2pmods team remove bobs-laptop
+    """
     with administered_team(name, data) as (node, report):
         require_admin(report, "remove members")
         members = {item["node_id"]: item for item in report["members"]}
@@ -83,8 +96,17 @@ def _consequences(report: TeamReport, member: TeamMember | None, ci_label: str |
         )
 
 
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@team_option
+@yes_option
+@data_option
 def approve(names: Sequence[str], name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Admit machines that wait for approval or were removed. It asks for confirmation only on a terminal."""
+    """A machine waits if it joined while an administrator elsewhere was removing a member. NAME is its name or ID
+    from `p2pmods team list`, or that of a removed machine. This voids all open invites except CI values.
+
+    Examples:
+      p2pmods team approve dans-laptop
+    """
     with administered_team(name, data) as (node, report):
         require_admin(report, "approve members")
         found = {item["node_id"]: item for text in names for item in [_find_unapproved(text, report)]}
@@ -112,7 +134,42 @@ def _find_unapproved(text: str, report: TeamReport) -> NonMember:
     return found
 
 
-def set_admin(member: str, name: str | None, data: Path | None, *, is_admin: bool) -> None:
+def admin_group() -> None:
+    """These commands work on any member's machine, so they also replace a lost administrator. They prompt for the
+    recovery code that `p2pmods team create` printed, or read it from standard input.
+
+    Examples:
+      p2pmods team admin add alices-laptop
+    """
+    print_group_help()
+
+
+@click.argument("member", metavar="NAME")
+@team_option
+@data_option
+def add_admin(member: str, name: str | None, data: Path | None) -> None:
+    """NAME is the member's name or ID. Prompts for the recovery code.
+
+    Examples:
+      p2pmods team admin add alices-laptop
+    """
+    _set_admin(member, name, data, is_admin=True)
+
+
+@click.argument("member", metavar="NAME")
+@team_option
+@data_option
+def remove_admin(member: str, name: str | None, data: Path | None) -> None:
+    """NAME is the administrator's name or ID. Prompts for the recovery code. This changes the team's secret, and
+    voids all open invites except CI values.
+
+    Examples:
+      p2pmods team admin remove bobs-laptop
+    """
+    _set_admin(member, name, data, is_admin=False)
+
+
+def _set_admin(member: str, name: str | None, data: Path | None, *, is_admin: bool) -> None:
     """Appoint or dismiss an administrator. The recovery code comes from the terminal or standard input."""
     with administered_team(name, data) as (node, report):
         found = find_member(member, _names(report["members"]), _names(report.get("non_members", ())))

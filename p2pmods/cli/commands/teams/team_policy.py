@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
+
+import click
 
 from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.suggested_commands import suggest
@@ -20,6 +23,7 @@ from p2pmods.cli.commands.teams.team import (
 )
 from p2pmods.cli.commands.teams.team_plan import choose_team, team_to_accept
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
+from p2pmods.cli.options import complete_files, data_option, has_subcommand, team_option, yes_option
 from p2pmods.cli.terminal.output import echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config.joined_swarms import no_administrator_error, read_memberships
 from p2pmods.config.rule_warnings import rule_warnings
@@ -29,15 +33,23 @@ from p2pmods.config.team_policy import parse_policy
 from p2pmods.node.control.team_health import membership_problems
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from p2pmods.base.reports.team import DeniedNeeds, TeamReport
     from p2pmods.config.team_policy import TeamPolicy
     from p2pmods.go.gomod.patterns import Patterns
 
 
+@team_option
+@data_option
 def show(name: str | None, data: Path | None) -> None:
-    """Print the policy on stdout, in a form that `set` accepts. Everything else goes to stderr."""
+    """A policy has the settings `private`, `cooldown`, `deny` and `allow`, in the syntax of config.toml. It applies
+    on every member's machine in addition to that machine's own settings. Without a subcommand, prints the policy.
+
+    Examples:
+      p2pmods team policy
+      p2pmods team policy set policy.toml
+    """
+    if has_subcommand(data=data, name=name):
+        return
     directory = data_directory(data)
     team = choose_team(directory, name)
     with connect_to_node(directory) as node:
@@ -55,8 +67,17 @@ def show(name: str | None, data: Path | None) -> None:
         warn(str(problem))
 
 
+@click.argument("file", metavar="FILE", type=Path, shell_complete=complete_files)
+@team_option
+@yes_option
+@data_option
 def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Replace the policy with `file`, after showing the difference and the projects that it affects."""
+    """First shows the difference, and the members whose projects need a version that the new policy denies. Online
+    members apply it at once, and offline members when they return.
+
+    Examples:
+      p2pmods team policy set policy.toml
+    """
     text = read_policy_file(file)
     directory = data_directory(data)
     with administered_team(name, data) as (node, report):
@@ -119,8 +140,16 @@ def _print_denied(denied: list[DeniedNeeds], report: TeamReport) -> None:
     print_messages(table(sorted(rows), indent="  "))
 
 
+@team_option
+@yes_option
+@data_option
 def accept(name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Treat the policy's new private paths as private on this machine, as if they had been in its invite."""
+    """The checksum database does not verify private modules, so a policy cannot make a path private without your
+    consent. Until you accept a path, the node only hides it from peers.
+
+    Examples:
+      p2pmods team policy accept
+    """
     directory = data_directory(data)
     old = choose_team(directory, name)
     new, flags = team_to_accept(directory, old), {"data": str(directory)}
@@ -133,8 +162,9 @@ def accept(name: str | None, data: Path | None, *, skip_confirmation: bool) -> N
 
         update_patterns(directory, new, skip_confirmation=skip_confirmation)
         return
-    from p2pmods.cli.commands.machine.init import init
+    from p2pmods.cli.commands.machine.init import set_up_machine
     from p2pmods.cli.commands.machine.init_plan import Request
 
     is_public = read_memberships(load_settings(flags, show_notices=False)).public
-    init(Request(flags, accepted=new, public=is_public, build_cache=False), skip_confirmation=skip_confirmation)
+    request = Request(flags, accepted=new, public=is_public, build_cache=False)
+    set_up_machine(request, skip_confirmation=skip_confirmation)

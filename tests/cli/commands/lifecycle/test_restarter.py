@@ -17,7 +17,8 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node, http_request
-from p2pmods.cli.service import lifecycle, managers, node_process, restarter
+from p2pmods.cli.commands.lifecycle import node_process
+from p2pmods.cli.service import lifecycle, managers, restarter
 from p2pmods.cli.service.activation import activate
 from p2pmods.cli.service.lifecycle import follow_strict_mode, plan_service, remove_service, start_service
 from p2pmods.cli.service.restarter import Restarter, StartRecord

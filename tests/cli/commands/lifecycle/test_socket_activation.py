@@ -29,9 +29,9 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.httpd import inherited
 from p2pmods.cli import listen_port
 from p2pmods.cli.client.settings_and_store import load_service_settings
-from p2pmods.cli.commands.lifecycle import service
+from p2pmods.cli.commands.lifecycle import node_process, service
 from p2pmods.cli.go.editor import read_env_file
-from p2pmods.cli.service import lifecycle, node_process
+from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.activation import can_be_held
 from p2pmods.cli.service.environment import environment_to_save
 from p2pmods.cli.service.managers import (

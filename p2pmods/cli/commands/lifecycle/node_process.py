@@ -7,12 +7,16 @@ import sys
 import time
 import traceback
 from contextlib import ExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+import click
 
 from p2pmods.base.errors import P2pmodsError, UserError, leaf_exceptions
 from p2pmods.base.httpd.inherited import launchd_listeners, listeners_from, refuse_requests, systemd_listeners
 from p2pmods.base.system.memory import use_one_heap
 from p2pmods.cli.fast_imports import fast_imports
+from p2pmods.cli.options import with_settings
 from p2pmods.cli.service.activation import START_FAILED_MESSAGE, can_be_held
 from p2pmods.cli.service.log_file import ERROR_PREFIX
 from p2pmods.cli.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
@@ -22,7 +26,6 @@ from p2pmods.cli.terminal.output import echo_err
 if TYPE_CHECKING:
     import socket
     from collections.abc import Mapping
-    from pathlib import Path
 
     from p2pmods.config.values import Address
 
@@ -31,8 +34,21 @@ if TYPE_CHECKING:
 RETRY_DELAY: Final = 10.0
 
 
+@click.option("--with-parent", is_flag=True, hidden=True)
+@click.option("--service", "service_file", type=Path, hidden=True)
+@with_settings
 def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_file: Path | None) -> int:
-    """Run a node until it is stopped, and return the exit status. `service_file` has the service's settings."""
+    """The node serves modules to the `go` command and shares them with peers, which it discovers on the LAN. It
+    prints `ready URL` once it accepts requests, and runs until you press Ctrl-C. To run it in the background, use
+    `p2pmods start`.
+
+    Each node flag is also a setting, which `p2pmods config set` saves, and a P2PMODS_* environment variable.
+
+    Examples:
+      p2pmods up
+      p2pmods up --peer 10.1.2.3            # connect to a peer on another subnet
+      p2pmods up --seed --disk-limit 200GB  # keep copies for the whole office
+    """
     use_one_heap()
     is_service = service_file is not None
     from_restarter = os.environ.pop(SOCKET_VARIABLE, None)

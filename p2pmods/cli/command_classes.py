@@ -1,19 +1,21 @@
-"""The click classes that lay out `--help`, and the hints for commands that do not exist, such as `serve`."""
+"""The click classes that load commands on demand, lay out `--help`, and give hints for unknown commands."""
 
 from __future__ import annotations
 
+import inspect
+from functools import cached_property
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from p2pmods.base.errors import UsageError, printable
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.cli.options import SettingOption, setting_options
+from p2pmods.cli.fast_imports import deferred_dataclass_methods
+from p2pmods.cli.options import SettingOption, pop_settings, setting_options
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from click.shell_completion import CompletionItem
+    from collections.abc import Iterable, Mapping, Sequence
 
     Sections = Mapping[str, tuple[str, ...]]
 
@@ -32,17 +34,25 @@ _WITH_RUNNING_NODE: Final = {
     **dict.fromkeys(("run", "get", "export", "publish"), "only --private and --offline apply"),
     **dict.fromkeys(("import", "share"), "it keeps its own settings"),
 }
-_ALL_COMMANDS: Final = "p2pmods.all_commands"  # The key in `Context.meta` that `help --all` sets.
+ALL_COMMANDS: Final = "p2pmods.all_commands"  # The key in `Context.meta` that `help --all` sets.
 _EXAMPLES: Final = "Examples:\n"
 
 
 class DocumentedCommand(click.Command):
-    """A command whose docstring ends with an `Examples:` section, which `--help` prints without rewrapping."""
+    """A command whose help ends with an `Examples:` section, which `--help` prints without rewrapping.
+
+    It may accept the node flags (see `with_settings`). Only `up` lists them; the others refer to its help.
+    """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.help, _, examples = (self.help or "").partition(_EXAMPLES)
         self.examples = [line.strip() for line in examples.strip().splitlines()]
+        self._takes_settings = hasattr(self.callback, "takes_settings")
+
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
+        """Ignore `ctx`, because click keeps the option that it creates for the first context that asks."""
+        return ["-h", "--help"]
 
     def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_help_text(ctx, formatter)
@@ -58,12 +68,13 @@ class DocumentedCommand(click.Command):
             error.ctx = error.ctx or ctx
             raise
 
-
-class NodeCommand(DocumentedCommand):
-    """A command that may accept the node flags. Only `up` lists them; the others refer to its help."""
+    def invoke(self, ctx: click.Context) -> Any:
+        if self._takes_settings:
+            ctx.params["flags"] = pop_settings(ctx.params)
+        return super().invoke(ctx)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        if hasattr(self.callback, "takes_settings") and not isinstance(self.params[-1], SettingOption):
+        if self._takes_settings and not isinstance(self.params[-1], SettingOption):
             own = {name for param in self.params for name in param.opts}
             self.params += [option for option in setting_options() if own.isdisjoint(option.opts)]
         return super().get_params(ctx)
@@ -89,10 +100,58 @@ def _write_options(options: Sequence[click.Option], ctx: click.Context, formatte
     formatter.write_dl([row for option in options if (row := option.get_help_record(ctx)) is not None])
 
 
-class CommandGroup(DocumentedCommand, click.Group):
-    """A group of commands whose help lists each command with its whole first sentence."""
+class LazyCommand(click.Command):
+    """The stand-in for a command in help and completion lists, which need only its name and summary.
 
-    command_class = NodeCommand
+    `path` is the command as the user types it, and `function` is the dotted name of its implementation in
+    `cli/commands`. `settings` are passed on to `click.command`.
+    """
+
+    def __init__(self, path: str, function: str, summary: str, **settings: Any) -> None:
+        super().__init__(path.split()[-1], help=summary, hidden=settings.get("hidden", False))
+        self.path = path
+        self.commands: dict[str, LazyCommand] = {}
+        self._function = function
+        self._settings = settings
+
+    @cached_property
+    def loaded(self) -> click.Command:
+        """The real command. It has the function's flags, and its help is the summary and the function's docstring."""
+        module, _, name = self._function.rpartition(".")
+        with deferred_dataclass_methods():
+            function = getattr(import_module(f"p2pmods.cli.commands.{module}"), name)
+        kind = {"cls": CommandGroup, "commands": self.commands} if self.commands else {"cls": DocumentedCommand}
+        settings: dict[str, Any] = kind | self._settings
+        settings["help"] = f"{self.help}\n\n{inspect.getdoc(function)}"
+        command: click.Command = click.command(self.name, **settings)(function)
+        return command
+
+
+def nest_commands(commands: Iterable[LazyCommand]) -> dict[str, LazyCommand]:
+    """Add each subcommand to its group, and return the top-level commands by name."""
+    groups: dict[str, dict[str, LazyCommand]] = {"": {}}
+    for command in commands:
+        parent, _, name = command.path.rpartition(" ")
+        groups[parent][name] = command
+        groups[command.path] = command.commands
+    return groups[""]
+
+
+class CommandGroup(DocumentedCommand, click.Group):
+    """A group whose help lists each command with its whole summary, and which loads only the command that is used."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, invoke_without_command=True, **kwargs)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        name, command, rest = super().resolve_command(ctx, args)
+        return name, command.loaded if isinstance(command, LazyCommand) else command, rest
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_options(ctx, formatter)
+        self.format_commands(ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.write_commands(formatter, "Commands", self.list_commands(ctx), max(map(len, self.commands)))
@@ -106,14 +165,6 @@ class CommandGroup(DocumentedCommand, click.Group):
                     for name, command in shown
                 ]
             )
-
-
-class NodeGroup(NodeCommand, CommandGroup):
-    """A group that accepts the node flags when it runs without a subcommand."""
-
-    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        super().format_options(ctx, formatter)
-        self.format_commands(ctx, formatter)
 
 
 class AppGroup(CommandGroup):
@@ -137,7 +188,7 @@ class AppGroup(CommandGroup):
         click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        sections = {**self._sections, **(self._more_sections if ctx.meta.get(_ALL_COMMANDS) else {})}
+        sections = {**self._sections, **(self._more_sections if ctx.meta.get(ALL_COMMANDS) else {})}
         width = max(len(name) for names in sections.values() for name in names)
         for title, names in sections.items():
             self.write_commands(formatter, title, names, width)
@@ -164,24 +215,3 @@ class AlarmGroup(CommandGroup):
                 f"or clear it with `{suggest('alarms clear ID')}`"
             )
         return super().resolve_command(ctx, args)
-
-
-def show_help(ctx: click.Context, names: tuple[str, ...], *, everything: bool) -> None:
-    """Print the help of the command at the path `names` below the parent of `ctx`, as for `help team list`."""
-    parent_ctx = ctx.parent
-    assert parent_ctx is not None
-    ctx.meta[_ALL_COMMANDS] = everything
-    for name in names:
-        group = parent_ctx.command
-        if not isinstance(group, click.Group):
-            parent_ctx.fail(f"`{parent_ctx.command_path}` has no subcommands")
-        _, command, _ = group.resolve_command(parent_ctx, [name])
-        assert command is not None  # resolve_command raises for an unknown name.
-        parent_ctx = command.context_class(command, info_name=name, parent=parent_ctx)
-    click.echo(parent_ctx.get_help())
-
-
-def complete_commands(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[CompletionItem[str]]:
-    """Return the shell completions for a command name."""
-    assert ctx.parent is not None
-    return ctx.parent.command.shell_complete(ctx.parent, incomplete)
