@@ -323,3 +323,8 @@ def _format_value(value: Any, raw: object) -> str:
             return "".join(f"{step.redacted}{'|' if step.fall_through_any else ','}" for step in value).rstrip(",")
         case _:
             return ",".join(map(str, raw)) if isinstance(raw, (list, tuple)) else str(raw)
+
+
+def has_custom_sumdb(config: Config) -> bool:
+    """Return whether the node uses a different checksum database than the public swarm, and so cannot join it."""
+    return config.sumdb is not None and not config.sumdb.is_public

@@ -17,6 +17,7 @@ from p2pmods.base.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserE
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.joined_swarms import Memberships, read_memberships
+from p2pmods.config.load import has_custom_sumdb
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.upload_policy import UploadRateLimiter
@@ -58,11 +59,6 @@ PROCESS_START: Final = time.monotonic()  # The approximate time at which the pro
 CUSTOM_SUMDB: Final = "the public swarm does not support a custom checksum database"
 
 log = structlog.get_logger()
-
-
-def has_custom_sumdb(config: Config) -> bool:
-    """Return whether the node uses a different checksum database than the public swarm, and so cannot join it."""
-    return config.sumdb is not None and not config.sumdb.is_public
 
 
 def mesh_problem(config: Config, memberships: Memberships | None = None) -> Problem | None:

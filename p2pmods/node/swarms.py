@@ -32,6 +32,7 @@ from p2pmods.config.joined_swarms import (
     no_administrator_error,
     read_memberships,
 )
+from p2pmods.config.load import has_custom_sumdb
 from p2pmods.config.machine_labels import read_names
 from p2pmods.config.policy.rules import Rules
 from p2pmods.config.private_lists import PrivateLists
@@ -56,7 +57,6 @@ from p2pmods.node.control.mesh_commands import MeshCommands
 from p2pmods.node.swarm_runner import (
     CUSTOM_SUMDB,
     SwarmRunner,
-    has_custom_sumdb,
     mesh_problem,
     swarm_identity,
 )

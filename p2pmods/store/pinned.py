@@ -9,7 +9,6 @@ A pinned file is not protected from eviction: the oldest are removed when the di
 
 from __future__ import annotations
 
-import hashlib
 import os
 import threading
 from contextlib import suppress
@@ -17,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, StoreError, ZipRefused, detached
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.layout import pinned_path
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.free_space import low_space_message
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind
@@ -244,20 +243,6 @@ class PinnedFiles:
 
     def _statuses(self) -> list[tuple[Path, os.stat_result]]:
         return [(path, path.lstat()) for path in self._directory.iterdir()]
-
-
-def pinned_path(directory: Path, key: FileKey, h1: str) -> Path | None:
-    """Return where the file with the hash `h1` would be pinned in `directory`, or None if the hash is invalid.
-
-    Many versions of a module have the same go.mod. Each gets a file of its own, so that it is copied, recorded and
-    removed independently. A go.mod that an older node stored under the hash alone still serves all of them.
-    """
-    if (digest := h1_digest(h1)) is None:
-        return None
-    path = directory / f"{digest.hex()}.{key.kind.value}"
-    if key.kind is not FileKind.MOD or os.path.lexists(path):
-        return path
-    return directory / f"{digest.hex()}-{hashlib.sha256(str(key.module).encode()).hexdigest()[:16]}.mod"
 
 
 def _check_or_error(key: FileKey, size: int, descriptor: int) -> CheckedFile | MalformedData | ZipRefused:

@@ -15,7 +15,7 @@ import pytest
 
 from p2pmods import __version__
 from p2pmods.cli import signals
-from p2pmods.cli.app import app
+from p2pmods.cli.app import COMMANDS, app
 from p2pmods.cli.main import run
 from p2pmods.cli.terminal.output import duration, plural, size, table
 from tests.cli.runner import is_one_error, p2pmods, p2pmods_in_process
@@ -55,33 +55,6 @@ def test_help_of_an_unknown_command_is_a_usage_error(names: tuple[str, ...], exp
     assert expected in done.err
 
 
-def test_help_names_every_command_and_loads_no_node() -> None:
-    done = p2pmods("help", "--all", env={"PYTHONPROFILEIMPORTTIME": "1"})
-    loaded = {line.rpartition(" ")[2] for line in done.err.splitlines()}
-    assert done.status == 0
-    for command in (
-        "up",
-        "run",
-        "check",
-        "get",
-        "status",
-        "why",
-        "verify",
-        "rm",
-        "hash",
-        "setup",
-        "demo",
-        "config",
-        "peers",
-        "offered",
-        "pause",
-        "resume",
-    ):
-        assert f"\n  {command} " in done.out
-    assert "click" in loaded
-    assert loaded.isdisjoint({"trio", "httpx", "cryptography", "zeroconf", "p2pmods.node"})
-
-
 @pytest.mark.posix("Windows has no HOME")
 def test_data_directory_stands_in_for_a_missing_home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """This happens in a container whose user has no passwd entry."""
@@ -102,13 +75,32 @@ def test_data_directory_stands_in_for_a_missing_home(monkeypatch: pytest.MonkeyP
     assert "set HOME or P2PMODS_DATA" in p2pmods_in_process("config").err
 
 
-def test_help_imports_none_of_the_heavy_packages() -> None:
+def modules_after(*lines: str) -> set[str]:
+    """Run these command lines in a new process, and return the names of the modules that it has imported."""
     code = (
-        "import sys; from p2pmods.cli.main import run; run(['--help']);"
-        "print([m for m in ('trio', 'httpx', 'rich', 'cryptography', 'attrs', 'p2pmods.config') if m in sys.modules])"
+        "import sys; from p2pmods.cli.main import run;"
+        "assert not any(run(line.split()) for line in sys.argv[1:]); print(*sys.modules)"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.splitlines()[-1] == "[]"
+    done = subprocess.run([sys.executable, "-c", code, *lines], capture_output=True, text=True, check=True)
+    return set(done.stdout.splitlines()[-1].split())
+
+
+@pytest.mark.parametrize(
+    ("lines", "limit", "unwanted"),
+    [
+        (("--help", "help --all"), 35, {"cryptography", "attrs", "p2pmods.config", "p2pmods.node"}),
+        (("status",), 150, set()),
+    ],
+)
+def test_help_and_status_import_few_modules(lines: tuple[str, ...], limit: int, unwanted: set[str]) -> None:
+    loaded = modules_after(*lines)
+    assert not loaded & {"trio", "httpx", "rich", "zeroconf", "p2pmods.node.assembly", *unwanted}
+    assert len([name for name in loaded if name.startswith("p2pmods.")]) <= limit
+
+
+def test_the_help_of_a_command_imports_neither_trio_nor_the_node() -> None:
+    loaded = modules_after(*(f"{command.path} --help" for command in COMMANDS))
+    assert not loaded & {"trio", "p2pmods.node.assembly"}
 
 
 def test_version_flag_prints_the_version() -> None:

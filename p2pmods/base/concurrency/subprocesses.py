@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from p2pmods.base.concurrency.waiting_clients import timeout_unless_client_waits
-from p2pmods.base.system.programs import invocation
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS, invocation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 _READ_SIZE: Final = 64 << 10
 _PIPE_DRAIN_TIMEOUT: Final = 2.0  # seconds to wait for more output after the program has exited
 _BACKGROUND_NICENESS: Final = 10  # at 19, a command makes almost no progress on a busy machine
-# Besides its own errors, psutil raises these for a process that is exiting, especially on macOS.
-EXITING_PROCESS_ERRORS: Final = (OSError, SystemError, RuntimeError)
 
 
 class LimitExceeded(Exception):

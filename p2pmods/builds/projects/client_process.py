@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final
 
 import psutil
 
-from p2pmods.base.concurrency.subprocesses import EXITING_PROCESS_ERRORS
 from p2pmods.base.errors import MalformedData
 from p2pmods.base.httpd.socket_table import SocketAddress, client_socket
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.values import Address

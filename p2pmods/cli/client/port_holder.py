@@ -8,8 +8,8 @@ from typing import Final
 
 import psutil
 
-from p2pmods.base.concurrency.subprocesses import EXITING_PROCESS_ERRORS
 from p2pmods.base.errors import printable
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.cli.client.control_api import http_request
 
 PROBE_TIMEOUT: Final = 1.0

@@ -13,8 +13,6 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from p2pmods.base.errors import MalformedData, NotFound, SourceError
 from p2pmods.base.problems import Problem
 from p2pmods.cli.service.activation import held_address
@@ -46,6 +44,8 @@ def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | No
     urls = [step.url for step in steps if step.url is not None]
     if not urls or steps[-1].kind == "direct" or sumdb is None or sumdb.url is not None:
         return None
+    import trio
+
     if not trio.run(_is_not_found, urls, f"sumdb/{sumdb.name}/supported", go):
         return None
     return Problem(
@@ -58,6 +58,8 @@ def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | No
 async def _is_not_found(urls: Sequence[str], path: str, go: GoSettings) -> bool:
     """Return whether every proxy responds in time that it does not have `path`."""
     # Imported late, because they are slow to load and most lists end in `direct`.
+    import trio
+
     from p2pmods.base.logs import discard_logs
     from p2pmods.sources.upstream.file_url import file_path
     from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits

@@ -6,11 +6,14 @@ node. `tmp/` is emptied at startup. `index.sqlite` can be rebuilt from `modules/
 
 from __future__ import annotations
 
+import hashlib
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion
+from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, unescape_path, unescape_version
 
 if TYPE_CHECKING:
@@ -93,3 +96,17 @@ def parse_names(escaped_path: str, names: Iterable[str]) -> Iterator[tuple[FileK
         module = modules[stem]
         if module is not None:
             yield FileKey(module, _KINDS[kind]), name
+
+
+def pinned_path(directory: Path, key: FileKey, h1: str) -> Path | None:
+    """Return where the file with the hash `h1` would be pinned in `directory`, or None if the hash is invalid.
+
+    Many versions of a module have the same go.mod. Each gets a file of its own, so that it is copied, recorded and
+    removed independently. A go.mod that an older node stored under the hash alone still serves all of them.
+    """
+    if (digest := h1_digest(h1)) is None:
+        return None
+    path = directory / f"{digest.hex()}.{key.kind.value}"
+    if key.kind is not FileKind.MOD or os.path.lexists(path):
+        return path
+    return directory / f"{digest.hex()}-{hashlib.sha256(str(key.module).encode()).hexdigest()[:16]}.mod"

@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.cli.client.sessions import ProxySession
-from p2pmods.cli.commands.building.get import GetRun
+from p2pmods.cli.modules.get_download import GetRun
 from p2pmods.cli.modules.get_plan import Query
 from p2pmods.go.gomod.version_query import is_list_query, resolve_latest, resolve_query
 

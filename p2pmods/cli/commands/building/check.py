@@ -58,9 +58,8 @@ from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
-from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.datadir.layout import Layout, pinned_path
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.pinned import pinned_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

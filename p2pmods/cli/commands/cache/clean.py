@@ -10,7 +10,6 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.terminal.output import echo, echo_json, labeled, plural, size, table
-from p2pmods.node.control.cleaning import empty_report
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -36,6 +35,8 @@ def clean(data: Path | None, *, as_json: bool) -> None:
         with connect_to_node(data_directory(data)) as node:
             report: CleanReport = node.post("clean", {}, timeout=TIMEOUT)
     except NoStore:
+        from p2pmods.node.control.cleaning import empty_report
+
         report = empty_report()
     if as_json:
         echo_json(report)

@@ -20,10 +20,8 @@ from p2pmods.cli.service.lifecycle import (
     wait_and_find_node,
 )
 from p2pmods.cli.terminal.output import echo, require_yes, table
-from p2pmods.node.control.alarm_commands import clear_alarms
 from p2pmods.proxy.alarms.kinds import alarm_subject
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.store.files.sumdb import SumdbFiles
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -48,6 +46,9 @@ def unfreeze(data: Path | None, trust: str, *, skip_confirmation: bool) -> None:
       p2pmods alarms unfreeze
       p2pmods alarms unfreeze --trust conflicting
     """
+    from p2pmods.node.control.alarm_commands import clear_alarms
+    from p2pmods.store.files.sumdb import SumdbFiles
+
     trusts_local = trust == "local"
     directory = data_directory(data)
     node, service = wait_and_find_node(directory), installed_settings_for(directory)

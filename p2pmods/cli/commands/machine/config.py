@@ -16,6 +16,7 @@ from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
 from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
+from p2pmods.config.load import has_custom_sumdb
 from p2pmods.config.settings import SETTINGS
 from p2pmods.config.team_document import read_documents
 
@@ -137,8 +138,6 @@ def _service_config(service: ServiceSettings, flags: Mapping[str, object]) -> Co
 
 def _swarms(config: Config) -> list[tuple[str, str]]:
     """Return each swarm that the node is a member of, teams first, with the source of that membership."""
-    from p2pmods.node.swarm_runner import has_custom_sumdb
-
     setting = config.texts["swarm"], config.origins["swarm"]
     try:
         memberships = read_memberships(config)

@@ -56,12 +56,12 @@ from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_m
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
+from p2pmods.config.load import has_custom_sumdb
 from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.node.control.verdict import PUBLIC, go_report
-from p2pmods.node.swarm_runner import has_custom_sumdb
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 
 if TYPE_CHECKING:

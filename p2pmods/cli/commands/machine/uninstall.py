@@ -26,7 +26,6 @@ from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, pl
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
-from p2pmods.store.datadir.inventory import read_inventory
 from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
 
 if TYPE_CHECKING:
@@ -70,6 +69,8 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     Examples:
       p2pmods uninstall
     """
+    from p2pmods.store.datadir.inventory import read_inventory
+
     service_settings = saved_settings()
     directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))
     used = [directory for directory in directories if directory.is_dir() and significant_names(directory)]

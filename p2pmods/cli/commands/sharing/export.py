@@ -20,7 +20,7 @@ import httpx
 from p2pmods.base.errors import MalformedData, P2pmodsError, describe_error, printable
 from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
-from p2pmods.cli.commands.building.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
+from p2pmods.cli.commands.building.get import EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
@@ -145,6 +145,8 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
 
 @contextmanager
 def _open_session_files(url: str) -> Iterator[SessionFiles]:
+    from p2pmods.cli.modules.get_download import CONNECT_TIMEOUT
+
     timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT)
     with httpx.Client(timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501 - loopback
         yield SessionFiles(client, url)

@@ -12,15 +12,12 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
 import click
-import trio
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.building.get import EXIT_FAILURE, print_failures
-from p2pmods.cli.modules.import_batch import import_batch
-from p2pmods.cli.modules.import_sources import open_source
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import counted_files, join_with_and
 from p2pmods.cli.terminal.output import echo, plural, size
@@ -59,6 +56,10 @@ def import_modules(flags: Mapping[str, object], location: str, *, trusts_private
       p2pmods import /media/usb
       p2pmods import s3://athens --trust-private
     """
+    import trio
+
+    from p2pmods.cli.modules.import_sources import open_source
+
     source, totals = open_source(location), Totals()
     private = load_private(flags, os.environ)
     options = {"offline": load_offline(flags, os.environ), "trust_private": trusts_private}
@@ -76,6 +77,8 @@ def import_modules(flags: Mapping[str, object], location: str, *, trusts_private
 
 
 async def _import_all(node: RunningNode, source: ImportSource, options: Mapping[str, object], totals: Totals) -> None:
+    from p2pmods.cli.modules.import_batch import import_batch
+
     is_empty = True
     async with aclosing(_batches(source, totals)) as batches:
         async for batch in batches:

@@ -25,8 +25,8 @@ from urllib.parse import urlsplit
 import psutil
 import trio
 
-from p2pmods.base.concurrency.subprocesses import EXITING_PROCESS_ERRORS, wait_for_output
-from p2pmods.base.system.programs import invocation
+from p2pmods.base.concurrency.subprocesses import wait_for_output
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS, invocation
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool

@@ -589,8 +589,8 @@ def test_demo_succeeds_and_prints_every_step(
 
 
 def test_demo_joins_only_its_own_swarm(tmp_path: Path) -> None:
-    from p2pmods.cli.commands.lifecycle.demo import _config
     from p2pmods.cli.demo.environment import make_environment
+    from p2pmods.cli.demo.nodes import _config
 
     config = _config(tmp_path, make_environment(), f"demo:{'5a' * 32}", ())
     assert (config.swarm.name, config.swarm.secret) == ("demo", b"\x5a" * 32)
