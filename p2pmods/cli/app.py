@@ -153,9 +153,9 @@ _WITHOUT_VERSION_WARNING: Final = (
     more_sections=MORE_SECTIONS,
 )
 @click.option("--version", is_flag=True, help="Print the version.")
-@click.option("--licences", is_flag=True, help="Print the licenses of p2pmods and its dependencies.")
+@click.option("--licenses", "--licences", is_flag=True, help="Print the licenses of p2pmods and its dependencies.")
 @click.pass_context
-def app(ctx: click.Context, version: bool, licences: bool) -> None:
+def app(ctx: click.Context, version: bool, licenses: bool) -> None:
     """p2pmods is a peer-to-peer Go module proxy for your LAN.
 
     Each machine runs a node, which caches modules and shares them with your team. You download each module once,
@@ -169,10 +169,10 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
     if version:
         show_version()
         ctx.exit()
-    if licences:
-        from p2pmods.base.system.onefile import licenses as all_licences
+    if licenses:
+        from p2pmods.base.system.onefile import licenses as all_licenses
 
-        click.echo(all_licences())
+        click.echo(all_licenses())
         ctx.exit()
     print_group_help()
     version_check_pending.set(ctx.invoked_subcommand not in _WITHOUT_VERSION_WARNING)

@@ -134,6 +134,6 @@ def test_directory_of_another_user_is_kept(unpacked: Callable[..., Path], monkey
 
 
 def test_licenses_of_all_bundled_components_are_printed() -> None:
-    output = p2pmods_in_process("--licences").out
+    output = p2pmods_in_process("--licenses").out
     for name in ("trio", "cryptography", "Python"):
         assert f"\n\n{name} " in output

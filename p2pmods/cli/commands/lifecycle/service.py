@@ -24,6 +24,7 @@ from p2pmods.cli.client.settings_and_store import (
 )
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.machine.setup import explain_stopped_node
+from p2pmods.cli.commands.teams.team_plan import init_hint
 from p2pmods.cli.listen_port import ensure_free_port, goproxy_port, move_goproxy
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
 from p2pmods.cli.service import lingering
@@ -128,7 +129,7 @@ def install(flags: Mapping[str, object]) -> None:
     ]
     hints = [*manager.advice(), *lingering.hints(settings)]
     if read_setup_record(data) is None:
-        hints.append(f"run `{suggest('init')}` to make the `go` command use the node")
+        hints.append(init_hint(data, f"run `{suggest('init')}` to make the `go` command use the node"))
     echo("Installed the service. It starts the node at login and restarts it after a crash.")
     for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
         echo(line)
@@ -186,7 +187,8 @@ def start_quietly() -> None:
         return
     settings = installed_settings()
     if settings is None:
-        raise UserError(f"the service is not installed\nhint: install it with `{suggest('init')}`")
+        advice = init_hint(data_directory(None), f"install it with `{suggest('init')}`")
+        raise UserError("the service is not installed", hint=advice)
     point_hints_at(settings.data)
     node = wait_and_find_node(settings.data) or activate(settings.data)
     if node is None:
@@ -210,7 +212,8 @@ def start(data: Path | None) -> None:
     node, is_new = ensure_running(directory)
     echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
     if is_new and read_setup_record(directory) is None:
-        echo(f"hint: run `{suggest('init')}` to make `go` use it and to start it at login")
+        advice = init_hint(directory, f"run `{suggest('init')}` to make `go` use it and to start it at login")
+        echo(f"hint: {advice}")
     elif not is_new and (port := goproxy_port(directory)) is not None and port != urlsplit(node.api).port:
         warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
 
@@ -312,8 +315,8 @@ def status(*, as_json: bool) -> int:
         for line in table(rows, indent="  "):
             echo(line)
         if location is None:
-            init = suggest("init")
-            echo(f"hint: {start_hint(data) if is_off(data) else f'install the service with `{init}`'}")
+            advice = init_hint(data, f"install the service with `{suggest('init')}`")
+            echo(f"hint: {start_hint(data) if is_off(data) else advice}")
         elif node is None:
             echo(f"hint: {start_hint(data)}, or read its log with `{suggest('logs')}`")
     return 0 if location is not None and node is not None else 1
@@ -426,10 +429,10 @@ def restart_other_unit(node: RunningNode, data: Path) -> RunningNode:
     """Restart a node that the user's own systemd unit runs. Raises UserError for any other node."""
     unit = find_systemd_unit(node.pid)
     if unit is None:
+        advice = init_hint(data, f"make it a service with `{suggest('init')}`")
         raise UserError(
-            f"cannot restart the node: it was not started as a service (process {node.pid})\n"
-            f"hint: stop it with `{suggest('stop')}` and start it again, or make it a service with "
-            f"`{suggest('init')}`"
+            f"cannot restart the node: it was not started as a service (process {node.pid})",
+            hint=f"stop it with `{suggest('stop')}` and start it again, or {advice}",
         )
     restart_unit(unit)
     return wait_for_node(ServiceSettings({"data": str(data)}, {}))

@@ -16,6 +16,7 @@ from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.lifecycle.service import ensure_running, stop_for_good
 from p2pmods.cli.commands.machine.setup import is_in_go_settings, remove_from_go_settings, setup_warnings
+from p2pmods.cli.commands.teams.team_plan import init_hint
 from p2pmods.cli.go.editor import Wanted, apply, plan, read_state
 from p2pmods.cli.go.goprivate import override_warnings, team_paths
 from p2pmods.cli.go.goproxy import (
@@ -114,7 +115,8 @@ def on(data: Path | None) -> None:
         rows.append(("Go", "uses the node"))
         warnings = list(setup_warnings(config, change))
     elif read_setup_record(directory) is None:
-        warnings = [f"hint: run `{suggest('init')}` to make `go` use the node"]
+        advice = init_hint(directory, f"run `{suggest('init')}` to make `go` use the node")
+        warnings = [f"hint: {advice}"]
     follow_strict_mode(directory)
     delete_off_record(directory)
     echo(f"p2pmods is {'already ' * (record is None)}on.")

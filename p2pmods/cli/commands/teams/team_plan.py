@@ -6,11 +6,12 @@ import math
 import os
 import secrets
 import time
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData, UsageError, UserError, printable, printable_problem
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.settings_and_store import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import plural
@@ -23,6 +24,7 @@ from p2pmods.config.joined_swarms import (
     parse_invite,
 )
 from p2pmods.config.settings import BY_KEY
+from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import collect, is_usable, parse_raw_value
 from p2pmods.config.team_document import read_document
 from p2pmods.config.team_paths import SharedPaths
@@ -62,6 +64,17 @@ def current_teams(data: Path) -> dict[str, PrivateSwarm]:
     setting = parse_raw_value(key, given) if given and is_usable(key, given) else PUBLIC_SWARM
     assert isinstance(setting, SwarmSetting)
     return Memberships.read(data, setting).teams
+
+
+def init_hint(data: Path, advice: str) -> str:
+    """Return `advice`, which recommends `init`, if the node on `data` is set up or is in a team.
+
+    On any other machine, `init` would share with the whole network, so this returns the advice on teams instead.
+    """
+    with suppress(UserError):  # A damaged file does not show that the machine is set up.
+        if read_setup_record(data) is not None or current_teams(data):
+            return advice
+    return setup_hint()
 
 
 def choose_team(data: Path, name: str | None) -> PrivateSwarm:

@@ -15,7 +15,9 @@ from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.lifecycle import plan_service, remove_service, start_service
 from p2pmods.cli.service.managers import service_manager
 from p2pmods.cli.service.settings import saved_settings, settings_file
+from p2pmods.config.joined_swarms import PrivateSwarm
 from tests.cli.runner import is_one_error, p2pmods_in_process
+from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -92,5 +94,17 @@ def test_ctrl_c_while_the_node_starts_leaves_no_process(monkeypatch: pytest.Monk
 @pytest.mark.parametrize("command", [("restart",), ("logs",), ("service", "start")])
 def test_commands_that_need_a_service_say_how_to_get_one(command: tuple[str, ...]) -> None:
     done = p2pmods_in_process(*command)
-    advice = "p2pmods start`" if command == ("restart",) else "p2pmods init`"
+    advice = "p2pmods start`" if command == ("restart",) else "p2pmods team create NAME`"
     assert (done.status, is_one_error(done.err), advice in done.err) == (1, True, True)
+
+
+@pytest.mark.parametrize("has_team", [False, True])
+def test_before_set_up_only_a_member_of_a_team_is_told_to_run_init(data: Path, has_team: bool) -> None:
+    data.mkdir()
+    (data / "config.toml").write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in FLAGS.items()))
+    if has_team:
+        write_joined_swarms(data, [PrivateSwarm("office", bytes(32))])
+    for line in ("logs", "service start", "service status", "start", "on"):
+        done = p2pmods_in_process(*line.split())
+        text = done.out + done.err
+        assert ("p2pmods init`" in text, "p2pmods join INVITE`" in text) == (has_team, not has_team), line
