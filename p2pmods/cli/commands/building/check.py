@@ -214,7 +214,8 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
     go = find_go(os.environ)
     if go is None or not files.mods:
         return None
-    node, project = find_node(data), files.read()
+    node = find_node(data)
+    project = files.read()
     if node is not None:
         node.post("check", {"keys": [], "toolchain": None})  # Wait until served files are on disk.
     cache = load_settings({"data": str(data)}, show_notices=False).module_cache
@@ -314,7 +315,8 @@ def _check_with_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
 
 def _locate_files(data: Path, required: RequiredFiles, files: GoFiles) -> BuildVerdict:
     """Return the node's verdict on a build that needs all `required` files, which `states` lists in go.sum order."""
-    sums, keys = files.read().sums, [[key.module.path, key.module.version, key.kind.value] for key in required.all]
+    sums = files.read().sums
+    keys = [[key.module.path, key.module.version, key.kind.value] for key in required.all]
     deadline = time.monotonic() + LIMITS.busy_timeout
     while (node := find_node(data)) is None:
         try:
@@ -372,7 +374,8 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
         return _go_error_lines(verdict, directory)
     checked = "Checked every module in go.sum instead of only those that the build needs"
     notes = [f"{checked}, because {verdict.fallback_reason}."] if verdict.fallback_reason else []
-    required, states = verdict.required, verdict.states
+    required = verdict.required
+    states = verdict.states
     if verdict.builds:
         contents = join_with_and([*count_parts(required.files), *_toolchain(required, map(str, required.all))])
         cached = f"{contents} {_is_or_are(required.all)} cached" if contents else "the project needs no downloads"
@@ -408,7 +411,8 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
 
 def _denied_lines(verdict: BuildVerdict) -> list[str]:
     """Format the verdict for a project that needs refused versions."""
-    denied, needs = verdict.denied, "may need" if verdict.fallback_reason else "needs"
+    denied = verdict.denied
+    needs = "may need" if verdict.fallback_reason else "needs"
     lines: list[str] = [
         FailureLine(f"Not ready to build: the project {needs} {plural(len(denied), 'denied version')}.")
     ]

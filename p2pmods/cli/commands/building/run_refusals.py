@@ -80,7 +80,9 @@ class RefusalGuard:
 
     def check_before(self, program: str) -> list[str]:
         """Return the report that replaces the command, or no lines if it may start."""
-        go, cache, refused = self._go, self._cache, self._refused
+        go = self._go
+        cache = self._cache
+        refused = self._refused
         if go.name in ("install", "run") and any("@" in target for target in go.targets):
             refused = self._refused_in_program(program)
             used = list(refused)
@@ -100,7 +102,8 @@ class RefusalGuard:
 
     def check_after(self) -> tuple[list[str], bool]:
         """Return the report to print after the command, and whether it has downloaded a refused version."""
-        downloaded, project = self._find_private_zips() - self._private_zips, None
+        downloaded = self._find_private_zips() - self._private_zips
+        project = None
         if self._go.name in _COMMANDS_THAT_BUILD and not self._refused and not downloaded:
             return [], False  # Save the time to read the project again.
         with suppress(P2pmodsError, OSError):
@@ -119,7 +122,8 @@ class RefusalGuard:
         """Return those of `modules` that the command's packages import. A project may require others too."""
         if toolchains := [module for module in modules if is_toolchain(module.path)]:
             return toolchains  # It would also run `go list`.
-        go, targets = self._go, self._go.targets
+        go = self._go
+        targets = self._go.targets
         if go.name == "tool":  # A tool is named by its import path, or by the last element before any `/vN`.
             tools = self._output(program, "list", "-e", "tool").split() if targets else []
             targets = [tool for tool in tools if targets[0] in (tool, *tool.split("/")[-2:])]

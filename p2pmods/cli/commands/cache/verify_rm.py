@@ -53,7 +53,8 @@ def verify(names: Sequence[str], data: Path | None, *, everything: bool, as_json
 
 
 def _print_verified(report: VerifyReport) -> None:
-    checked, bad = plural(report["checked"], "file"), report["bad"]
+    checked = plural(report["checked"], "file")
+    bad = report["bad"]
     if not report["checked"]:
         echo_err("p2pmods: nothing to verify: no matching files are in the cache")
         echo_err(f"hint: download modules with `{suggest('get MODULE@VERSION')}`")

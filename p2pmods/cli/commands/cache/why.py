@@ -139,7 +139,8 @@ def _search(text: str, directory: Path) -> SearchReport:
 def format_why(report: WhyReport) -> list[str]:
     """Format each file with its source, hashes and evidence, then pinned and rejected files, blocks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
-    lines, advice = [name], []
+    lines = [name]
+    advice = []
     if cooldown := report.get("cooldown"):
         rows = [
             ("Age", _age_text(cooldown)),

@@ -69,7 +69,8 @@ def _listing(alarms: Sequence[AlarmReport]) -> list[str]:
     head, *rows = table(
         [("ID", "TIME", "PROBLEM"), *((a["short"], ago(a["since"]), alarm_summary(a)) for a in alarms)]
     )
-    lines, margin = [head], " " * head.index("PROBLEM")
+    lines = [head]
+    margin = " " * head.index("PROBLEM")
     for alarm, row in zip(alarms, rows, strict=True):
         lines += [FailureLine(row), f"{margin}hint: {alarm_advice(alarm)}"]
     return lines

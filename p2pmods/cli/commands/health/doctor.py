@@ -110,7 +110,8 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
     Examples:
       p2pmods doctor
     """
-    directory, go = data_directory(data), _go_env()
+    directory = data_directory(data)
+    go = _go_env()
     try:
         flags = {"data": str(directory)}
         config = load_config({**flags, **inherited_flags(flags)}, os.environ, lambda: go)
@@ -118,10 +119,12 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
         status = with_verdict(status_report_for(directory), directory)
     except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
         findings = [failed("node", problem_of(error), f"fix this first, then run `{suggest('doctor')}` again")]
-        is_set_up, closing = True, list[str]()
+        is_set_up = True
+        closing = list[str]()
     else:
         findings = merge(problems_of(status, directory), list(_probes(config, go, node, status)))
-        is_set_up, closing = not is_untouched(status, status["go"]), _closing_lines(status, directory)
+        is_set_up = not is_untouched(status, status["go"])
+        closing = _closing_lines(status, directory)
     if as_json:
         report: DoctorReport = {"checks": list(map(_check_report, findings)), "set_up": is_set_up}
         echo_json(report)
@@ -159,7 +162,8 @@ def format_findings(findings: Sequence[Finding], encoding: str | None, closing: 
     """
     symbols = dict(zip(Severity, _result_symbols(encoding), strict=True))
     labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
-    width, lines = max(map(len, labels)), list[str]()
+    width = max(map(len, labels))
+    lines = list[str]()
     for label, finding in zip(labels, findings, strict=True):
         line = f"{symbols[finding.severity]} {label:{width}}  {finding.text}"
         lines.append(FailureLine(line) if finding.severity is Severity.FAILED else line)
@@ -293,7 +297,8 @@ def check_goproxy(
 
     `state` is the same as `status` shows. `on_demand` says that a request starts the stopped node.
     """
-    record, value = read_setup_record(config.data), go.get("GOPROXY", "")
+    record = read_setup_record(config.data)
+    value = go.get("GOPROXY", "")
     shown = printable(redacted_value(value, config), 300)
     if state.get("exposes_private"):
         text = f"GONOPROXY={VIA_NODE} makes `go` send private module paths to {shown}"

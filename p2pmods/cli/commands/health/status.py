@@ -172,7 +172,8 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
             config = load_settings({"data": str(data)}, show_notices=False)
             report["settings"] = settings_report(config)
             if is_stopped:
-                report["swarms"], report["open_to"] = _saved_swarms(config), open_to(config, report)
+                report["swarms"] = _saved_swarms(config)
+                report["open_to"] = open_to(config, report)
     go = GoSettings(os.environ)
     report["go"] = go_report(data, go.get("GOPROXY"), report["api"], go.get("GONOPROXY"))
     report["starts_on_demand"] = is_stopped and held_address(data) is not None
@@ -287,7 +288,8 @@ def _cache_rows(report: StatusReport) -> list[tuple[str, str]]:
 def _modules_text(held: CacheReport) -> str:
     """Count all cached modules, and those that only Go's module cache has."""
     module_cache = held.get("module_cache")
-    stored, in_module_cache = module_count(held), module_count(module_cache)
+    stored = module_count(held)
+    in_module_cache = module_count(module_cache)
     if module_cache is None or not in_module_cache:
         return f"{stored:,}"
     share = f"{in_module_cache:,} of them" if stored else "all"
@@ -351,7 +353,8 @@ def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:
         for kind, counts in report["traffic"].items()
         if counts["files"]
     ]
-    uploads, deltas = report["bucket"]["uploads"] if "bucket" in report else None, report.get("deltas")
+    uploads = report["bucket"]["uploads"] if "bucket" in report else None
+    deltas = report.get("deltas")
     return [
         *labeled("Served to builds", served or ["nothing yet"]),
         *([("Saved by deltas", _traffic_text(deltas))] if deltas and deltas["files"] else []),
@@ -367,9 +370,11 @@ def _traffic_text(traffic: TrafficReport) -> str:
 def _command_lines(commands: list[CommandReport]) -> list[str]:
     """Tabulate the latest `go` commands, with what each was missing on a line below it."""
     # Path.expanduser fails if there is no home directory.
-    rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111
+    rows = []
+    home = os.path.expanduser(f"~{os.sep}")  # noqa: PTH111
     for command in commands[:MAX_SHOWN]:
-        at, directory = date(command["at"]), command["directory"]
+        at = date(command["at"])
+        directory = command["directory"]
         when = at[11:16] if at[:10] == date(time.time())[:10] else at[:10]
         name = printable(command["command"], 60) + f" ({command['count']:,} commands)" * (command["count"] > 1)
         directory = f"~{os.sep}{directory.removeprefix(home)}" if directory.startswith(home) else directory
@@ -378,7 +383,8 @@ def _command_lines(commands: list[CommandReport]) -> list[str]:
     if not rows:
         return []
     head, *lines = table([("TIME", "COMMAND", "DIRECTORY", "WAITED", "DOWNLOADED"), *rows], indent="  ")
-    result, margin = ["", "Recent commands", head], " " * head.index("COMMAND")
+    result = ["", "Recent commands", head]
+    margin = " " * head.index("COMMAND")
     for command, line in zip(commands, lines, strict=False):
         result.append(line)
         if command["missing"]:

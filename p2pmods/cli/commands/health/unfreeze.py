@@ -51,7 +51,8 @@ def unfreeze(data: Path | None, trust: str, *, skip_confirmation: bool) -> None:
 
     trusts_local = trust == "local"
     directory = data_directory(data)
-    node, service = wait_and_find_node(directory), installed_settings_for(directory)
+    node = wait_and_find_node(directory)
+    service = installed_settings_for(directory)
     alarms = [alarm for alarm in active_alarms(directory)["alarms"] if (alarm["facts"] or {}).get("frozen")]
     if not alarms:
         echo("The checksum database is not frozen.")

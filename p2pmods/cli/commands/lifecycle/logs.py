@@ -51,7 +51,8 @@ def show(data: Path | None, *, lines: int, follow: bool) -> int:
       p2pmods logs -n 200 --follow
     """
     directory = data_directory(data)
-    log, settings = directory / LOG_FILE, settings_for(directory)
+    log = directory / LOG_FILE
+    settings = settings_for(directory)
     if settings is None and (unit := unit_of(directory)):
         return _show_journal(f"--{'user-' * unit.is_user_unit}unit={unit.name}", lines, follow=follow)
     if not log.exists():

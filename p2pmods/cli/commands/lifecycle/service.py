@@ -99,7 +99,8 @@ def install(flags: Mapping[str, object]) -> None:
       p2pmods service install
       p2pmods service install --peer 10.1.2.3
     """
-    data, before = data_directory_from_flags(flags), saved_settings()
+    data = data_directory_from_flags(flags)
+    before = saved_settings()
     settings = settings_to_save(flags, os.environ, data)
     config = load_service_settings(settings, flags)
     settings = with_extra_variables(settings, config)
@@ -223,7 +224,8 @@ def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode
 
     Without a service, the node runs as a detached process. `reinstalls` brings back a service that `off` removed.
     """
-    node, settings = wait_and_find_node(data), settings_for(data)
+    node = wait_and_find_node(data)
+    settings = settings_for(data)
     is_removed = settings is not None and not manager_of(settings).installed()
     if node is not None:
         _check_lasting(node, data)
@@ -292,7 +294,8 @@ def status(*, as_json: bool) -> int:
     data = data_directory(None) if settings is None else settings.data
     point_hints_at(data)
     warn_if_node_differs(data)
-    node, held = find_node(data), held_address(data)
+    node = find_node(data)
+    held = held_address(data)
     since = None if node is None else time.time() - (node.get("status")["uptime_s"] or 0)
     if as_json:
         report: ServiceReport = {
@@ -348,7 +351,8 @@ def stop(data: Path | None) -> None:
         if is_canceled or held_address(directory) is not None:
             _explain_next_start(directory)
         return
-    unit, is_used = find_systemd_unit(node.pid), is_leased(directory)
+    unit = find_systemd_unit(node.pid)
+    is_used = is_leased(directory)
     stop_node(node, directory)
     cancel_restart(directory, node)
     echo(f"Stopped the node (data directory {directory}).")
@@ -387,7 +391,8 @@ def restart(data: Path | None) -> None:
     version_check_pending.set(False)  # Its advice would be to run this command.
     directory = data_directory(data)
     _check_not_off(directory)
-    old, is_used = wait_and_find_node(directory), is_leased(directory)
+    old = wait_and_find_node(directory)
+    is_used = is_leased(directory)
     if (settings := settings_for(directory)) is not None and manager_of(settings).installed():
         node = restart_service(settings)
         _warn_of_unsaved_variables(settings)
@@ -416,7 +421,8 @@ def _warn_of_unsaved_variables(settings: ServiceSettings) -> None:
 
 def _follow_with_goproxy(data: Path, node: RunningNode) -> None:
     """If the `listen` setting has moved the node away from the port in GOPROXY, update GOPROXY or warn."""
-    old_port, new = goproxy_port(data), urlsplit(node.api)
+    old_port = goproxy_port(data)
+    new = urlsplit(node.api)
     if old_port is None or new.port is None or old_port == new.port:
         return
     if new.hostname == DEFAULT_HOST:

@@ -198,7 +198,8 @@ async def _wait_for_scan(node: Node) -> None:
 async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
     """Stop the node once standard input is closed and no other command is using it."""
     ended = trio.Event()
-    token, pipe = trio.lowlevel.current_trio_token(), detach_stdin()
+    token = trio.lowlevel.current_trio_token()
+    pipe = detach_stdin()
 
     def watch() -> None:
         with contextlib.suppress(OSError, ValueError):
@@ -239,8 +240,10 @@ async def _wait_unused(config: Config) -> None:
 
 def introduction(node: Node) -> list[str]:
     """Return the lines printed at startup: what the node found, what it shares and what to run next."""
-    config, status = node.config, node.commands.status()
-    held, mesh = status["held"], status["mesh"]
+    config = node.config
+    status = node.commands.status()
+    held = status["held"]
+    mesh = status["mesh"]
     groups = {
         "Modules": [
             ("Data directory", str(config.data)),
@@ -260,7 +263,8 @@ def introduction(node: Node) -> list[str]:
 
 
 def _https_section(node: Node) -> dict[str, list[tuple[str, str]]]:
-    https, url = node.server.https, node.server.https_url
+    https = node.server.https
+    url = node.server.https_url
     if https is None or url is None:
         return {}
     expires_at = https.certificate.expires_at()
@@ -291,7 +295,8 @@ def _module_cache(config: Config, held: CacheReport) -> str:
 
 
 def _mesh_rows(node: Node, status: StatusReport) -> list[tuple[str, str]]:
-    config, mesh = node.config, status["mesh"]
+    config = node.config
+    mesh = status["mesh"]
     if mesh["state"] == "off":
         return [("Peer sharing", f"off: {mesh_off_reason(mesh).text}")]
     names = [swarm["name"] for swarm in status["swarms"]]

@@ -58,14 +58,16 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     data = data_directory_from_flags(flags)
     service = settings_for(data)
     config = load_settings(flags) if service is None else _service_config(service, flags)
-    settings, swarms = config.to_json(), _swarms(config)
+    settings = config.to_json()
+    swarms = _swarms(config)
     running, upstream, problems = _running_config(data)
     for problem in (restart_problem(running), *problems):
         if problem and problem not in config.notices:
             warn(str(problem))
     teams = _team_settings(config)
     if as_json:
-        names, origins = [text.partition(":")[0] for text, _ in swarms], [origin for _, origin in swarms]
+        names = [text.partition(":")[0] for text, _ in swarms]
+        origins = [origin for _, origin in swarms]
         joined = {"swarms": {"value": ",".join(names), "origin": ", ".join(dict.fromkeys(origins))}}
         added = {f"{team}.{key}": {"value": value, "origin": origin} for team, key, value, origin, _ in teams}
         echo_json({**settings, **joined, **added})

@@ -91,12 +91,14 @@ def change_setting(key: str, text: str | None, data: Path | None) -> None:
 
 
 def _change(directory: Path, file: ConfigFile, key: str, value: object) -> None:
-    node, service = wait_and_find_node(directory), settings_for(directory)
+    node = wait_and_find_node(directory)
+    service = settings_for(directory)
     is_saved = service is not None and key in service.all_flags
     is_edited = file.values().get(key) != value
     is_changed = is_saved or is_edited
     notes: list[str] = []
-    rollback, restart = Rollback(), Rollback()
+    rollback = Rollback()
+    restart = Rollback()
     try:
         with restart, rollback:  # After a failure, the old node starts only once its files are restored.
             if is_edited:
@@ -153,7 +155,8 @@ def _toml_value(key: str, text: str) -> object:
 
 def _forget_saved_value(data: Path, key: str, rollback: Rollback) -> str:
     """Remove the flag and the variable that the service has for `key`, because they would override the file."""
-    service, setting = settings_for(data), BY_KEY[key]
+    service = settings_for(data)
+    setting = BY_KEY[key]
     assert service is not None
     rollback.keep_file(settings_file())
     flags = {name: raw for name, raw in service.flags.items() if name != key}
@@ -164,7 +167,8 @@ def _forget_saved_value(data: Path, key: str, rollback: Rollback) -> str:
 
 def _check_port(config: Config, node: RunningNode | None) -> None:
     """Raise UserError if another program has the new port, because `go` would send its requests there."""
-    port, held = config.listen.port, held_address(config.data)
+    port = config.listen.port
+    held = held_address(config.data)
     if port not in (0, node and urlsplit(node.api).port, held and held.port) and not is_free(port):
         raise UserError(f"cannot listen on {config.listen}: the port is in use", hint="choose another port")
 

@@ -247,7 +247,8 @@ def _ask_about_private_modules(plan: Plan) -> Plan:
         return plan
     sharing = with_answer(plan, shares=True)
     assert sharing.team is not None
-    team, is_shared = sharing.team.wanted, bool(plan.team.wanted.patterns)
+    team = sharing.team.wanted
+    is_shared = bool(plan.team.wanted.patterns)
     echo("\nYour team can also share private modules, so that builds work while your Git host is down.")
     _print_lines(exposure_lines(plan.service.config, team))
     if plan.service.config.replicate in (None, Replicate.TEAM):
@@ -281,7 +282,8 @@ def _ask_about_build_cache(plan: Plan) -> Plan:
 @contextmanager
 def _all_or_nothing(data: Path) -> Iterator[Rollback]:
     """Undo the block's changes if it fails or is interrupted, and tell the user whether that worked."""
-    rollback, was_running = Rollback(), is_locked(data)
+    rollback = Rollback()
+    was_running = is_locked(data)
     if not data.exists():
         rollback.add(f"delete {data}", partial(_delete_data, data))
     try:
@@ -304,13 +306,16 @@ def _delete_data(data: Path) -> None:
 
 def _change_swarms(plan: Plan, rollback: Rollback) -> list[str]:
     """Join the team, and join or leave the public swarm. Return warnings."""
-    config, team = plan.service.config, plan.team
-    data, notes = config.data, list(team.notes if team else ())
+    config = plan.service.config
+    team = plan.team
+    data = config.data
+    notes = list(team.notes if team else ())
     # A rotated secret is kept, because the old one is revoked and a node never returns to it.
     if team is None or team.current is None or team.current.secret == team.wanted.secret:
         rollback.keep_file(data / joined_swarms.FILE_NAME)
     if team is not None and team.wanted != team.current:
-        name, before = team.wanted.name, team.joined and replace(team.joined, secret=team.wanted.secret)
+        name = team.wanted.name
+        before = team.joined and replace(team.joined, secret=team.wanted.secret)
         rollback.add(f"undo the changes to team {name}", partial(_set_team, data, name, before))
         notes += _set_team(data, name, team.wanted)
     if plan.public is not None:
@@ -396,7 +401,8 @@ def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmRe
         if report is None or report["address"] is None:
             raise UserError(f"the node is not connected to team {name}{HINT}read the log with `{suggest('logs')}`")
         if report["members"] > members:
-            members, deadline = report["members"], min(latest, time.monotonic() + SETTLE_DELAY)
+            members = report["members"]
+            deadline = min(latest, time.monotonic() + SETTLE_DELAY)
         is_refused = "membership" in report and report["membership"]["state"] == "refused"
         if time.monotonic() >= deadline or report.get("is_secret_stale") or is_refused:
             return report
@@ -415,7 +421,8 @@ def _change_go_settings(plan: Plan, config: Config, rollback: Rollback) -> list[
 
 def _check_node(config: Config) -> RunningNode:
     """Return the node if it answers at the first address in `go env GOPROXY`. Raises UserError otherwise."""
-    node, url = find_node(config.data), node_url(config)
+    node = find_node(config.data)
+    url = node_url(config)
     if node is None:
         raise UserError(f"the node stopped unexpectedly{HINT}run `{suggest('logs')}` to see why")
     if urlsplit(node.api).port != config.listen.port:

@@ -105,7 +105,8 @@ class Plan:
 
     def _swarm_steps(self) -> Iterator[str]:
         if self.team is not None:
-            wanted, current = self.team.wanted, self.team.current
+            wanted = self.team.wanted
+            current = self.team.current
             shared = f"the private modules {wanted.patterns}" if wanted.patterns else "no private modules"
             if current is None:
                 scope = "" if self.team.offered else f", which shares {shared}"
@@ -182,7 +183,8 @@ def plan_go_settings(config: Config, teams: SharedPaths) -> tuple[Mode, Change]:
 
 
 def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) -> Plan:
-    config, memberships = service.config, read_memberships(service.config)
+    config = service.config
+    memberships = read_memberships(service.config)
     teams = {**memberships.teams, **({team.wanted.name: team.wanted} if team else {})}
     if request.build_cache and not teams:
         raise UsageError(
@@ -207,12 +209,14 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
 
 
 def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange | None:
-    notes, asks = list[str](), may_ask and request.private is None
+    notes = list[str]()
+    asks = may_ask and request.private is None
     if request.invite is not None:
         try:
             wanted = team_to_join(config.data, request.invite)
         except OutdatedInvite as error:
-            wanted, notes = error.team, ["the invite is outdated, so this node keeps the team's newer secret"]
+            wanted = error.team
+            notes = ["the invite is outdated, so this node keeps the team's newer secret"]
     elif request.name is not None:
         wanted, notes = team_to_create(
             config.data, request.name, request.private, offers_goprivate=asks, recovery_code=request.recovery_code
@@ -231,7 +235,8 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
             f"{HINT}{advice}; `{suggest('config')}` shows where it is set"
         )
     memberships = read_memberships(config)
-    current, joined = memberships.teams.get(wanted.name), memberships.joined.get(wanted.name)
+    current = memberships.teams.get(wanted.name)
+    joined = memberships.joined.get(wanted.name)
     wanted = memberships.with_team(wanted).teams[wanted.name]
     wanted = replace(wanted, replicates=wanted.replicates or (config.replicate is None and request.accepted is None))
     change = TeamChange(wanted, current, joined, tuple(notes))

@@ -56,7 +56,8 @@ def off(data: Path | None) -> None:
       p2pmods off
     """
     directory = data_directory(data)
-    was_off, is_set_up = is_off(directory), is_in_go_settings(directory)
+    was_off = is_off(directory)
+    is_set_up = is_in_go_settings(directory)
     if not (was_off or is_set_up or is_locked(directory) or settings_for(directory)):
         echo("p2pmods is not in use, so there is nothing to turn off.")
         return
@@ -75,11 +76,13 @@ def off(data: Path | None) -> None:
 
 def _leave_go_settings(data: Path) -> list[tuple[str, str]]:
     """Remove the node from GOPROXY, but keep the teams' paths private. Return rows that describe the result."""
-    config, state = load_settings({"data": str(data)}, show_notices=False), read_state(data, os.environ)
+    config = load_settings({"data": str(data)}, show_notices=False)
+    state = read_state(data, os.environ)
     private = NO_PATTERNS
     with suppress(UserError):  # If the list of teams is damaged, the patterns that were added earlier still stay.
         private = team_paths(data).private_patterns()
-    found, edits = state.file.get("GOPROXY"), plan_removal(config, state, everything=False).edits
+    found = state.file.get("GOPROXY")
+    edits = plan_removal(config, state, everything=False).edits
     left = next((edit.value for edit in edits if edit.name == "GOPROXY"), found)
     change = plan(state, Wanted(left, None, private, kept=state.added_patterns))
     if not is_off(data):
@@ -107,7 +110,8 @@ def on(data: Path | None) -> None:
     if record is not None:
         _plan_return(load_node_settings(directory), record)  # Fail before anything is changed.
     node, _ = ensure_running(directory, reinstalls=True)
-    rows, warnings = [("Node", f"running at {node.api}")], []
+    rows = [("Node", f"running at {node.api}")]
+    warnings = []
     config = load_node_settings(directory)  # The node may have moved to a free port.
     if record is not None and (change := _plan_return(config, record)) is not None:
         with Rollback() as rollback:
@@ -132,7 +136,9 @@ def _plan_return(config: Config, record: OffRecord) -> Change | None:
     """
     if record.found == record.left:
         return None
-    state, teams, setup = read_state(config.data, os.environ), team_paths(config.data), record.setup
+    state = read_state(config.data, os.environ)
+    teams = team_paths(config.data)
+    setup = record.setup
     if setup is None or setup.written != record.found:  # The user had listed the node by hand.
         if state.file.get("GOPROXY") != record.left:
             return None

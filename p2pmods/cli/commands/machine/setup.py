@@ -170,7 +170,8 @@ def node_lines(config: Config) -> list[str]:
     assert address.port is not None
     holder = find_listener(address.hostname, address.port)
     if holder is None:
-        problem, advice = "", start_hint(config.data)
+        problem = ""
+        advice = start_hint(config.data)
     else:
         problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
         advice = f"stop that program, or choose a free port with `{suggest('config set listen 127.0.0.1:PORT')}`"
@@ -267,13 +268,15 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     if (new_port := replacement_port(flags)) is not None:
         config = replace(config, listen=replace(config.listen, port=new_port))
     change = _plan(config, strict=strict)
-    state, wanted = change.state, change.record
+    state = change.state
+    wanted = change.record
     assert wanted is not None
     # The real run would create a different token.
     is_new_token = wanted.strict and not (state.record and state.record.strict)
     written = f"{wanted.node}/TOKEN" if is_new_token else wanted.written
     if as_json:
-        node_args, in_file = ["--data", str(config.data), "--listen", str(config.listen)], state.file.get("GOPROXY")
+        node_args = ["--data", str(config.data), "--listen", str(config.listen)]
+        in_file = state.file.get("GOPROXY")
         lists = private_lists_to_restore(change)
         report: SetupReport = {
             "goproxy": redacted_value(state.goproxy, config),

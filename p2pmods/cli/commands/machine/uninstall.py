@@ -77,7 +77,8 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     foreign = {directory: reason for directory in used if (reason := reason_not_to_delete(directory)) is not None}
     owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
     # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
-    go_parts, cache_parts = _go_setting_parts(directories), _build_cache_parts(directories)
+    go_parts = _go_setting_parts(directories)
+    cache_parts = _build_cache_parts(directories)
     teams = {directory: team_leave.teams_to_leave(directory) for directory in used}
     parts = [*go_parts, *_team_parts(teams), *_running_parts(used), *cache_parts, *_file_parts(owned)]
     if parts:
@@ -211,7 +212,8 @@ def _manual_steps(removed: Iterable[Path]) -> Iterator[str]:
 
 def program_removal_command() -> str:
     """Return the command that removes the program, which depends on how it was installed."""
-    file, prefix = standalone_binary(), Path(sys.prefix)
+    file = standalone_binary()
+    prefix = Path(sys.prefix)
     if file is not None:
         return command_line("del" if os.name == "nt" else "rm", str(file))
     if (prefix / "pipx_metadata.json").is_file():

@@ -60,7 +60,8 @@ def import_modules(flags: Mapping[str, object], location: str, *, trusts_private
 
     from p2pmods.cli.modules.import_sources import open_source
 
-    source, totals = open_source(location), Totals()
+    source = open_source(location)
+    totals = Totals()
     private = load_private(flags, os.environ)
     options = {"offline": load_offline(flags, os.environ), "trust_private": trusts_private}
     with leased_node(flags) as node, live_text(lambda: f"importing: {totals.text(*_OUTCOMES) or 'searching'}"):
@@ -82,7 +83,8 @@ async def _import_all(node: RunningNode, source: ImportSource, options: Mapping[
     is_empty = True
     async with aclosing(_batches(source, totals)) as batches:
         async for batch in batches:
-            results, is_empty = await import_batch(node, source, batch, options), False
+            results = await import_batch(node, source, batch, options)
+            is_empty = False
             if any(reason for *_, reason in results):
                 await source.check_available()
             totals.add(results)
@@ -102,7 +104,8 @@ async def _batches(source: ImportSource, totals: Totals) -> AsyncGenerator[list[
             if is_full and file.key.module != previous:
                 yield list(batch.values())
                 batch = {}
-            batch[file.key], previous = file, file.key.module
+            batch[file.key] = file
+            previous = file.key.module
     if batch:
         yield list(batch.values())
 

@@ -86,7 +86,8 @@ def format_peers(report: PeersReport, own_address: str | None, width: int | None
     `own_address` is this node's peer address. The table is shortened to fit in `width`.
     """
     peers = all_peers(report)
-    lines, advice = table(mesh_rows(report, own_address)), hint_lines(*mesh_advice(report))
+    lines = table(mesh_rows(report, own_address))
+    advice = hint_lines(*mesh_advice(report))
     if not peers:
         return [*lines, *advice]
     peers.sort(key=_peer_order)
@@ -168,7 +169,8 @@ def offered(data: Path | None, *, as_json: bool) -> None:
 
 def format_offered(report: OfferedReport) -> list[str]:
     """Format a line for each offered module version and the totals, or the reason why nothing is offered."""
-    mesh, files = report["mesh"], report["files"]
+    mesh = report["mesh"]
+    files = report["files"]
     if mesh["state"] == "off":
         text, hint, _ = mesh_off_reason(mesh)
         return Problem(f"Nothing is offered because peer sharing is off: {text}.", hint).lines
@@ -178,7 +180,8 @@ def format_offered(report: OfferedReport) -> list[str]:
         return [f"Nothing is offered because uploads are suspended ({printable(reason)})."]
     swarms = report.get("swarms", [mesh["swarm"]])
     teams = [f"team {printable(name)}" for name in swarms if name != PUBLIC]
-    database, audience = printable(mesh["database"]), "anyone" if PUBLIC in swarms else join_with_and(teams)
+    database = printable(mesh["database"])
+    audience = "anyone" if PUBLIC in swarms else join_with_and(teams)
     groups: dict[str, list[OfferedFile]] = {}
     for file in report.get("private", []):
         groups.setdefault(f"team {printable(file['team'])}", []).append(file)

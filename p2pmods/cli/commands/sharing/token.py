@@ -152,7 +152,8 @@ def revoke(name: str, data: Path | None, file: Path | None, *, as_json: bool) ->
       p2pmods token revoke ci
     """
     target = _Target.find(data, file)
-    token, shown = None, printable(name, 64)
+    token = None
+    shown = printable(name, 64)
     with suppress(DamagedFile):  # It is replaced, so that a repair cannot bring the token back unnoticed.
         if (token := next((token for token in read_tokens(target.file) if token.name == name), None)) is None:
             raise UserError(

@@ -71,7 +71,8 @@ def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = Fa
       p2pmods build-cache on
       p2pmods build-cache on --trimpath --yes
     """
-    directory, may_ask = data_directory(data), sys.stdin.isatty() and not skip_confirmation
+    directory = data_directory(data)
+    may_ask = sys.stdin.isatty() and not skip_confirmation
     echo(f"{DOWNLOAD_NOTICE}\n\n{UPLOAD_NOTICE}\n")
     if may_ask and not is_on(directory) and not confirm("Enable the shared build cache?"):
         raise UserError("canceled: the shared build cache was not enabled")
@@ -127,7 +128,8 @@ def _status_report(data: Path) -> BuildCacheStatus:
     from p2pmods.cli.commands.health.status import status_report_for, with_verdict
     from p2pmods.node.control.verdict import teams
 
-    node, is_enabled = with_verdict(status_report_for(data), data), is_on(data)
+    node = with_verdict(status_report_for(data), data)
+    is_enabled = is_on(data)
     members = {team["name"]: team["members"] for team in teams(node.get("swarms", []))}
     return {
         "enabled": is_enabled,

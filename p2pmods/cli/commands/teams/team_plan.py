@@ -111,7 +111,8 @@ def team_to_create(
     `recovery_code`, the team has an administrator. Raises UserError.
     """
     existing = current_teams(directory)
-    swarm, notes = existing.get(name), list[str]()
+    swarm = existing.get(name)
+    notes = list[str]()
     if swarm is not None and (recovery_code or swarm.team_id):
         return _existing_team(directory, swarm, private, is_administered=bool(recovery_code)), notes
     if swarm is None:

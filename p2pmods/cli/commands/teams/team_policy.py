@@ -82,7 +82,8 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
     directory = data_directory(data)
     with administered_team(name, data) as (node, report):
         require_admin(report, "set the policy")
-        route, old = f"teams/{report['name']}", report.get("policy_text", "")
+        route = f"teams/{report['name']}"
+        old = report.get("policy_text", "")
         text = restore_lines(text, old)
         policy = _parse(text, file)
         membership = report["membership"]
@@ -152,7 +153,8 @@ def accept(name: str | None, data: Path | None, *, skip_confirmation: bool) -> N
     """
     directory = data_directory(data)
     old = choose_team(directory, name)
-    new, flags = team_to_accept(directory, old), {"data": str(directory)}
+    new = team_to_accept(directory, old)
+    flags = {"data": str(directory)}
     if not (added := subtract_patterns(new.all_patterns, old.all_patterns)):
         echo(f"The policy of team {old.name} has no private paths that this machine has not accepted.")
         return
