@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import shlex
 
@@ -87,6 +88,15 @@ def test_the_help_is_short_and_all_lists_every_command() -> None:
 def test_a_command_that_the_help_omits_is_still_completed() -> None:
     assert "restart" not in listed_commands(help_text("p2pmods"))
     assert "restart" in [item.value for item in app.shell_complete(click.Context(app), "re")]
+
+
+@pytest.mark.parametrize("path", SUBCOMMANDS)
+def test_the_flags_and_arguments_of_a_command_are_the_parameters_of_its_function(path: str) -> None:
+    command = COMMANDS[path]
+    names = {param.name for param in command.params if not isinstance(param, SettingOption)}
+    if path in NODE_COMMANDS:
+        names = names - {"data"} | {"flags"}
+    assert names == set(inspect.signature(command.callback).parameters)
 
 
 def test_the_short_help_flag_does_not_depend_on_the_first_context() -> None:
