@@ -43,10 +43,10 @@ def deferred_dataclass_methods() -> Iterator[None]:
     Python 3.11 and 3.12 compile six methods for each frozen dataclass one by one, which takes a quarter of the time.
     They get only security fixes, so the private function that does this is stable. Later versions are left alone.
     """
-    if sys.version_info >= (3, 13):
+    create: Any = vars(dataclasses).get("_create_fn")
+    if sys.version_info >= (3, 13) or isinstance(create, partial):  # An enclosing block has replaced it already.
         yield
         return
-    create = vars(dataclasses)["_create_fn"]
     vars(dataclasses)["_create_fn"] = partial(_DeferredMethod, create)
     try:
         yield
