@@ -112,7 +112,9 @@ class Recorder:
         node = json.loads((self.world.home / "a" / "node.json").read_text())
         self.lines.update(keys_of(node, "node.json: "))
         headers = {"Authorization": f"Bearer {node['token']}"}
-        async with httpx.AsyncClient(base_url=node["api"], headers=headers, trust_env=False, timeout=60) as client:
+        async with httpx.AsyncClient(
+            base_url=node["api"], headers=headers, trust_env=False, timeout=60, verify=False
+        ) as client:
             response = await client.request(method, route.replace("TOKEN", options.pop("token", "")), **options)
         self.lines.add(f"route {method} {route} = {response.status_code}")
         return response

@@ -21,9 +21,7 @@ COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 # Files that mention commands without `hint()`, because the commands are for another node or are not instructions.
 EXEMPT_FILES = {
     "cli/app.py": "the help of p2pmods itself",
-    "cli/help_format.py": "help text",
-    "cli/command_groups.py": "help text",
-    "cli/team_commands.py": "help text",
+    "cli/command_classes.py": "help text",
     "config/settings.py": "the settings reference, and commands for other machines",
     "cli/commands/sharing/export.py": "for another machine",
 }
@@ -36,6 +34,8 @@ PROSE = (
     "ask an administrator to run `p2pmods team approve ",  # likewise
     "made by `p2pmods team create`",
     "that `p2pmods team create` printed",
+    "or a target of `p2pmods get`",  # the help of a flag
+    "trees that `p2pmods alarms show` lists",  # likewise
     "a node started with `p2pmods up`",
     "for the service with `p2pmods init`",  # Each user has only one service.
     "failed to start\nhint: run `p2pmods logs`",  # likewise

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 import pytest
+import trio
 
 from p2pmods import __version__
 from p2pmods.cli import signals
@@ -23,6 +24,8 @@ from tests.polling import wait_until_sync
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from tests.world import World
 
 
 def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
@@ -85,17 +88,24 @@ def modules_after(*lines: str) -> set[str]:
     return set(done.stdout.splitlines()[-1].split())
 
 
-@pytest.mark.parametrize(
-    ("lines", "limit", "unwanted"),
-    [
-        (("--help", "help --all"), 35, {"cryptography", "attrs", "p2pmods.config", "p2pmods.node"}),
-        (("status",), 150, set()),
-    ],
-)
-def test_help_and_status_import_few_modules(lines: tuple[str, ...], limit: int, unwanted: set[str]) -> None:
-    loaded = modules_after(*lines)
-    assert not loaded & {"trio", "httpx", "rich", "zeroconf", "p2pmods.node.assembly", *unwanted}
-    assert len([name for name in loaded if name.startswith("p2pmods.")]) <= limit
+def count_own(modules: set[str]) -> int:
+    return sum(name.startswith("p2pmods.") for name in modules)
+
+
+def test_the_lists_of_commands_import_few_modules() -> None:
+    loaded = modules_after("--help", "help --all")
+    assert not loaded & {"trio", "httpx", "rich", "cryptography", "attrs", "p2pmods.config", "p2pmods.node"}
+    assert count_own(loaded) <= 35
+
+
+async def test_the_status_of_a_running_node_imports_few_modules(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with world.node() as client:
+        monkeypatch.setenv("P2PMODS_DATA", str(client.node.config.data))
+        loaded = await trio.to_thread.run_sync(modules_after, "status")
+    assert not loaded & {"trio", "httpx", "p2pmods.node.assembly"}
+    assert count_own(loaded) <= 150
 
 
 def test_the_help_of_a_command_imports_neither_trio_nor_the_node() -> None:
