@@ -137,7 +137,6 @@ class MalformedData(P2pmodsError):
 
     def __init__(self, what: str, reason: str) -> None:
         super().__init__(f"malformed {what}: {reason}")
-        self.what = what
         self.reason = reason
 
 

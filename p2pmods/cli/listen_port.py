@@ -11,7 +11,6 @@ from __future__ import annotations
 import errno
 import os
 import re
-import secrets
 import socket
 import zlib
 from contextlib import suppress
@@ -33,7 +32,7 @@ from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.off_record import read_off_record
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
-from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.setup_record import new_strict_token, read_setup_record
 from p2pmods.config.sources import collect, default_data
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT, Address
 from p2pmods.go.gocmd.settings import GoSettings
@@ -226,7 +225,7 @@ def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
         return
     moved = replace(record, node=node, written=old_url.sub(node, record.written))
     if record.token is not None and not is_free(old_port):  # The program on that port may have received the token.
-        token = secrets.token_hex(16)
+        token = new_strict_token()
         goproxy = goproxy.replace(record.token, token)
         moved = replace(moved, written=moved.written.replace(record.token, token), token=token)
     edit = editor.Edit(editor.Stage.PROXY, "GOPROXY", goproxy)

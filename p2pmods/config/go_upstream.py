@@ -19,7 +19,7 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.self_address import SelfAddresses, without_self
-from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.setup_record import TOKEN_PATTERN, read_setup_record
 from p2pmods.go.gomod.goproxy import ProxyStep, parse_goproxy
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ Steps = tuple[ProxyStep, ...]
 
 # The origins of an upstream that no setting of the node has chosen.
 GO_ORIGINS: Final = ("setup record", "go env GOPROXY", "default")
-_STRICT_NODE: Final = re.compile(r"http://127\.0\.0\.1:[0-9]+/(?:[0-9a-f]{32}|run-[\w-]+)")
+_STRICT_NODE: Final = re.compile(rf"http://127\.0\.0\.1:[0-9]+/(?:{TOKEN_PATTERN}|run-[\w-]+)")
 
 
 class UpstreamChoice(NamedTuple):

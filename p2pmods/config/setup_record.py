@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "setup.json"
 MAX_FILE_SIZE: Final = 256 << 10
+TOKEN_PATTERN: Final = "[0-9a-f]{32}"  # noqa: S105  # the regular expression for a result of `new_strict_token`
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +79,10 @@ def write_setup_record(data: Path, record: SetupRecord) -> None:
 def delete_setup_record(data: Path) -> None:
     """Delete the record, if there is one."""
     (data / FILE_NAME).unlink(missing_ok=True)
+
+
+def new_strict_token() -> str:
+    return secrets.token_hex(16)
 
 
 def strict_token(data: Path) -> str | None:

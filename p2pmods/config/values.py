@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.util.addresses import join_host_port, parse_ip
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -64,7 +65,7 @@ class Address:
     port: int
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
     @property
     def is_loopback(self) -> bool:
@@ -133,10 +134,8 @@ def is_loopback_host(host: str) -> bool:
     """Return whether `host` is `localhost`, ::1 or in 127.0.0.0/8."""
     if host.lower() == "localhost":
         return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
+    address = parse_ip(host)
+    return address is not None and address.is_loopback
 
 
 def parse_text(raw: object) -> str:

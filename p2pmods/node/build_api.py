@@ -13,8 +13,8 @@ import trio
 from p2pmods.base.concurrency.supervision import log_internal_error
 from p2pmods.base.httpd.browser_guard import allowed_hosts
 from p2pmods.base.httpd.certificate import ServerCertificate
-from p2pmods.base.httpd.listening import address
 from p2pmods.base.httpd.server import Server
+from p2pmods.base.util.addresses import join_host_port
 from p2pmods.builds.projects.build_watcher import BuildWatcher
 from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
 from p2pmods.config.self_address import SelfAddresses
@@ -192,7 +192,7 @@ def _app_builder(
         allow_anonymous=config.allow_anonymous,
     )
 
-    own_hosts = [address(host, context.port) for host in (context.host, config.listen.host)]
+    own_hosts = [join_host_port(host, context.port) for host in (context.host, config.listen.host)]
 
     def build(listener: Listener) -> App:
         is_main = listener is Listener.HTTP

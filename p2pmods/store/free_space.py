@@ -25,9 +25,9 @@ DEDICATED_RESERVE_SHARE: Final = 0.1  # reserve on a dedicated file system, as a
 
 
 @contextmanager
-def using_reserved_space(is_allowed: bool = True) -> Iterator[None]:
+def using_reserved_space() -> Iterator[None]:
     """Allow this block, and tasks started in it, to use the reserve, because the user wants the files stored."""
-    with using_context(replace(current_context(), uses_reserve=is_allowed)):
+    with using_context(replace(current_context(), uses_reserve=True)):
         yield
 
 

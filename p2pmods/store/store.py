@@ -689,9 +689,9 @@ class Store:
 
     # Traffic
 
-    def count_served(self, kind: SourceKind, size: int, files: int = 1) -> None:
-        """Count `files` responses, totaling `size` bytes, as served from a source of this kind."""
-        self._core.counters.add(kind.value, files, size)
+    def count_served(self, kind: SourceKind, size: int) -> None:
+        """Count a response of `size` bytes as served from a source of this kind."""
+        self._core.counters.add(kind.value, 1, size)
         self._flush_if_due()
 
     def count_upload(self, size: int, files: int = 1) -> None:

@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.base.httpd.listening import address, listen
+from p2pmods.base.httpd.listening import listen
+from p2pmods.base.util.addresses import join_host_port
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.node.control.health import attention, find_problems, open_to
 from tests.base.httpd.test_tls import issue
@@ -30,7 +31,7 @@ async def test_a_server_is_healthy_until_its_certificate_expires(tmp_path):
 @pytest.mark.parametrize("host", ["fd00::5", "fe80::5%eth0", "192.0.2.5", "build.example"])
 async def test_the_node_accepts_its_own_address_as_the_host(tmp_path, monkeypatch, host):
     monkeypatch.setattr("p2pmods.node.run.listen", lambda _host, port: listen("127.0.0.1", port))
-    own = address(host, 0)
+    own = join_host_port(host, 0)
     async with (
         open_world(tmp_path) as world,
         world.node(listen=own, allow_remote=True, api_token="the-token") as node,

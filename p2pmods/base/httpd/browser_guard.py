@@ -5,11 +5,11 @@ These are pure functions, called by the server's `admit` hook and by handlers.
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
+from p2pmods.base.util.addresses import parse_ip
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -49,11 +49,7 @@ _ADDRESS_AND_PORT = re.compile(r"(?:([0-9.]+)|\[([0-9A-Fa-f.]*:[0-9A-Fa-f:.]*)\]
 def is_ip_literal(host: str) -> bool:
     """Return whether the Host value `host` is an IP address, with or without a port."""
     match = _ADDRESS_AND_PORT.match(host)
-    try:
-        ipaddress.ip_address((match[1] or match[2]) if match else "")
-    except ValueError:
-        return False
-    return True
+    return match is not None and parse_ip(match[1] or match[2]) is not None
 
 
 def is_same_origin(headers: Headers) -> bool:

@@ -15,6 +15,7 @@ import trio
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import P2pmodsError
+from p2pmods.base.util.addresses import join_host_port
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -37,15 +38,10 @@ class CannotListen(P2pmodsError):
     """Listening on `address` failed. `errno` is the system's error number, or None, and `reason` describes it."""
 
     def __init__(self, host: str, port: int, reason: str, number: int | None = None) -> None:
-        super().__init__(f"cannot listen on {address(host, port)}: {reason}")
-        self.address = address(host, port)
+        super().__init__(f"cannot listen on {join_host_port(host, port)}: {reason}")
+        self.address = join_host_port(host, port)
         self.reason = reason
         self.errno = number
-
-
-def address(host: str, port: int) -> str:
-    """Return `host:port`, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.socket]:
@@ -134,7 +130,7 @@ def listener_url(listener: socket.socket, scheme: str = "http") -> str:
     host, port, *ipv6 = listener.getsockname()
     if ipv6 and ipv6[1]:  # A link-local address needs its interface.
         host = f"{host}%25{ipv6[1]}"
-    return f"{scheme}://{address(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
+    return f"{scheme}://{join_host_port(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
 
 
 def _bind(family: int, sockaddr: tuple[object, ...], backlog: int) -> socket.socket:

@@ -42,7 +42,7 @@ def own_account() -> Account | None:
     uid = os.geteuid()
     with suppress(KeyError):
         entry = pwd.getpwuid(uid)
-        return Account(uid, entry.pw_name, Path(entry.pw_dir))
+        return Account(uid, entry.pw_name, Path(entry.pw_dir) if entry.pw_dir else None)
     return Account(uid, str(uid), None)
 
 

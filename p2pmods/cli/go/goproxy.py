@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import secrets
 from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
@@ -20,7 +19,7 @@ from p2pmods.cli.go.editor import Stage, Wanted, plan
 from p2pmods.cli.go.goprivate import hides_go_environment
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, without_self
-from p2pmods.config.setup_record import FILE_NAME, SetupRecord
+from p2pmods.config.setup_record import FILE_NAME, TOKEN_PATTERN, SetupRecord, new_strict_token
 from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.go.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
 from p2pmods.go.gomod.patterns import Patterns
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.config.team_paths import SharedPaths
 
-_STRICT_TOKEN: Final = re.compile(r"/[0-9a-f]{32}(?=[,|]|\Z)")
+_STRICT_TOKEN: Final = re.compile(rf"/{TOKEN_PATTERN}(?=[,|]|\Z)")
 
 
 class Mode(Enum):
@@ -71,7 +70,7 @@ def plan_setup(config: Config, state: GoState, teams: SharedPaths, mode: Mode) -
     if mode is Mode.FALLBACK:
         record = _with_fallback(record, config, old)
     else:
-        token = (old.token if old else None) or secrets.token_hex(16)
+        token = (old.token if old else None) or new_strict_token()
         record = replace(record, written=f"{url}/{token}", token=token)
     return _plan(state, record.written, record, teams)
 

@@ -18,6 +18,7 @@ from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.problems import Problem
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import SelfAddresses, without_self
+from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.config.values import Address
 from p2pmods.go.gocmd.settings import env_file
 from p2pmods.go.gomod.goproxy import parse_goproxy
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.config.setup_record import SetupRecord
 
 MAX_NAMED: Final = 5  # Maximum number of programs that a message names.
-_STRICT_URL: Final = re.compile(r"http://[^/,|]+/[0-9a-f]{32}")
+_STRICT_URL: Final = re.compile(rf"http://[^/,|]+/{TOKEN_PATTERN}")
 _LEAKS: Final = "send private module paths to the old proxy"
 _FAILS: Final = "cannot download modules"
 

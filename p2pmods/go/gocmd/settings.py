@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.system.accounts import own_account
 from p2pmods.base.system.file_watch import Reloading, change_stamp
 from p2pmods.base.system.files import NotRegularFile, read_regular
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
@@ -157,14 +158,8 @@ def _config_directory(environ: Mapping[str, str], platform: str) -> Path | None:
 
 def passwd_home() -> str | None:
     """Return the home directory from the user database, regardless of the environment."""
-    if sys.platform == "win32":
-        return None
-    import pwd
-
-    try:
-        return pwd.getpwuid(os.getuid()).pw_dir
-    except KeyError:
-        return None
+    account = own_account()
+    return str(account.home) if account and account.home else None
 
 
 def _goroot_env_file(environ: Mapping[str, str], user_file: Path | None) -> Path | None:

@@ -8,6 +8,7 @@ after which the next part matches, without backtracking.
 from __future__ import annotations
 
 import string
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, NamedTuple, Protocol
@@ -86,26 +87,20 @@ def _find(part: _Part, name: str, at: int, *, to_the_end: bool) -> int | None:
 class Patterns:
     """A list of patterns. `str()` returns the original text, and an empty list is false.
 
-    The constructor never raises. As in the `go` command, a malformed pattern matches nothing; `malformed` lists them
-    so that the caller can warn. `also` has additional patterns: what the text was probably meant to say, where the
-    `go` command reads it differently.
+    The constructor never raises. As in the `go` command, a malformed pattern matches nothing. `also` has additional
+    patterns: what the text was probably meant to say, where the `go` command reads it differently.
     """
 
     text: str = ""
     also: str = ""
-    malformed: tuple[str, ...] = field(init=False, compare=False)
     _globs: tuple[_Glob, ...] = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         globs: list[_Glob] = []
-        malformed: list[str] = []
         for glob in f"{self.text},{self.also}".split(","):
-            try:
+            with suppress(MalformedData):
                 if trimmed := glob.removesuffix("/"):
                     globs.append(_Glob(trimmed.count("/"), _compile(trimmed)))
-            except MalformedData:
-                malformed.append(glob)
-        object.__setattr__(self, "malformed", tuple(malformed))
         object.__setattr__(self, "_globs", tuple(globs))
 
     def matches(self, path: str) -> bool:

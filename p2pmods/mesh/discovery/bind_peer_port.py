@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.util.addresses import parse_ip
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.values import PEER_PORT, Address
 from p2pmods.store.datadir import fs
@@ -106,7 +106,7 @@ def _open(host: str, port: int) -> Sockets:
 
 
 def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
-    address = str(ipaddress.ip_address(socket.gethostbyname(host) if not _is_literal(host) else host))
+    address = str(parse_ip(host) or socket.gethostbyname(host))
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     sock = socket.socket(family, kind)
     try:
@@ -126,14 +126,6 @@ def _reuse(sock: socket.socket) -> None:
     """Let a restarted node reuse its port immediately. On Windows, this option would let other programs take it."""
     if not hasattr(socket, "SO_EXCLUSIVEADDRUSE"):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-
-
-def _is_literal(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def save_port(data: Path, port: int) -> None:

@@ -7,7 +7,6 @@ resolved regularly, and each of its addresses is a candidate of its own.
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
@@ -17,6 +16,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import P2pmodsError, PeerError
+from p2pmods.base.util.addresses import parse_ip
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.values import PEER_PORT, TEAM_PORT, Address
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
@@ -119,7 +119,7 @@ class Discovery:
         self._unreachable: dict[Address, str] = {}  # configured addresses whose last dial failed, with the reason
         # The IP addresses of each configured address.
         self._resolved: dict[Address, tuple[Address, ...]] = {
-            peer: (peer,) if _is_numeric(peer.host) else () for peer in sources.peers
+            peer: (peer,) if parse_ip(peer.host) else () for peer in sources.peers
         }
         self._warned: set[Address] = set()
         self._started_at = trio.current_time()
@@ -163,7 +163,7 @@ class Discovery:
         for peer in addresses:
             if peer not in self._resolved and len(self._resolved) < len(self._sources.peers) + MAX_ADDED_ADDRESSES:
                 self._resolved[peer] = ()
-                self._set_resolved(peer, (peer,) if _is_numeric(peer.host) else ())
+                self._set_resolved(peer, (peer,) if parse_ip(peer.host) else ())
 
     def withdrawn(self, node_id: str) -> None:
         """Record that a node has withdrawn its mDNS announcement."""
@@ -259,7 +259,7 @@ class Discovery:
         while True:
             for peer in self._resolved.keys() - seen:
                 seen.add(peer)
-                if not _is_numeric(peer.host):
+                if not parse_ip(peer.host):
                     nursery.start_soon(self._resolve_regularly, peer)
             attempt = self._candidates.next_attempt(now=trio.current_time())
             if attempt is not None:
@@ -341,18 +341,10 @@ class Discovery:
         self._unsaved = trio.Event()
 
 
-def _is_numeric(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
 async def _resolve(address: Address) -> tuple[Address, ...]:
     """Return up to MAX_RESOLVED IP addresses, which do not depend on the order of the answer. Raises OSError."""
-    if _is_numeric(address.host):
-        return (Address(str(ipaddress.ip_address(address.host)), address.port),)
+    if ip := parse_ip(address.host):
+        return (Address(str(ip), address.port),)
     with trio.move_on_after(RESOLVE_TIMEOUT):
         found = await trio.socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
         hosts = interleaved(sorted(str(entry[4][0]) for entry in found))

@@ -14,6 +14,7 @@ import ifaddr
 import psutil
 
 from p2pmods.base.system.files import open_for_reading
+from p2pmods.base.util.addresses import parse_ip
 from p2pmods.config.values import Address
 from p2pmods.mesh.discovery.os_adapter_details import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
@@ -257,9 +258,7 @@ class LocalAddresses:
 
     def is_on_local_subnet(self, host: str) -> bool:
         """Return whether `host` is an IP address that is in one of `subnets` or is link-local."""
-        try:
-            address = ipaddress.ip_address(host)
-        except ValueError:
+        if (address := parse_ip(host)) is None:
             return False
         return address.is_link_local or any(address in subnet for subnet in self.subnets)
 
@@ -274,10 +273,8 @@ class LocalAddresses:
 
     def is_local_or_internal(self, host: str) -> bool:
         """Return whether `host` is on a local subnet or any private network, and so is not on the internet."""
-        try:
-            return self.is_on_local_subnet(host) or ipaddress.ip_address(host).is_private
-        except ValueError:
-            return False
+        address = parse_ip(host)
+        return address is not None and (address.is_private or self.is_on_local_subnet(host))
 
 
 def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS) -> tuple[Interface, ...]:

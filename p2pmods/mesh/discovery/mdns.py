@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import random
 import time
 from collections import deque
@@ -23,6 +22,7 @@ import trio
 from p2pmods.base.concurrency.supervision import call_soon, error_boundary
 from p2pmods.base.errors import MalformedData, describe_error
 from p2pmods.base.system import macos
+from p2pmods.base.util.addresses import parse_ip
 from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.config.values import Address
 from p2pmods.protocol.identity.key import public_key_from_id
@@ -95,9 +95,7 @@ def _may_be_dialed(host: str, local_addresses: LocalAddresses) -> bool:
 
     Without this check, one forged response could make every node on a LAN dial a host on the internet.
     """
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
+    if (address := parse_ip(host)) is None:
         return False
     if address.is_loopback:
         # Another machine's loopback address would lead to an arbitrary service on this one.

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import ipaddress
 import math
-from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -38,16 +38,16 @@ class AddressCheck:
         self._members = members
         self._local_addresses = local_addresses
         # when each address last had a link, oldest first
-        self._confirmed: OrderedDict[Endpoint, float] = OrderedDict()
+        self._confirmed: BoundedDict[Endpoint, float] = BoundedDict(MAX_REMEMBERED_ADDRESSES)
         # when each address last failed a probe, oldest first
-        self._unresponsive: OrderedDict[Endpoint, float] = OrderedDict()
+        self._unresponsive: BoundedDict[Endpoint, float] = BoundedDict(MAX_REMEMBERED_ADDRESSES)
         self._unchecked_dials = TokenBucket(UNCHECKED_DIAL_RATE, UNCHECKED_DIAL_BURST)
 
     def confirm(self, host: str, endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
         """Record a link to a node at `host` whose record lists `endpoints`. Return the endpoints that it confirms."""
         confirmed = tuple(endpoint for endpoint in endpoints if endpoint.host == host)
         for endpoint in confirmed:
-            _record_time(self._confirmed, endpoint)
+            self._confirmed[endpoint] = trio.current_time()
             self._unresponsive.pop(endpoint, None)
         return confirmed
 
@@ -70,7 +70,7 @@ class AddressCheck:
             for timeout in PING_TIMEOUTS:
                 if await self._members.responds_at(endpoint, timeout):
                     return True
-            _record_time(self._unresponsive, endpoint)
+            self._unresponsive[endpoint] = trio.current_time()
         if self._members.machine.datagrams_work or ipaddress.ip_address(endpoint.host).is_loopback:
             return False
         return self._unchecked_dials.take(now=trio.current_time())
@@ -81,10 +81,3 @@ class AddressCheck:
         if not (address.is_loopback or address.is_link_local):
             return True
         return any(address in subnet for subnet in self._local_addresses().subnets)
-
-
-def _record_time(table: OrderedDict[Endpoint, float], endpoint: Endpoint) -> None:
-    table[endpoint] = trio.current_time()
-    table.move_to_end(endpoint)
-    if len(table) > MAX_REMEMBERED_ADDRESSES:
-        table.popitem(last=False)

@@ -20,13 +20,15 @@ import trio
 from p2pmods.base.concurrency.supervision import log_internal_error
 from p2pmods.base.errors import MalformedData, SourceError, SumdbError, UserError
 from p2pmods.base.httpd.browser_guard import decode_path, is_read
-from p2pmods.base.httpd.listening import CannotListen, address, listen
+from p2pmods.base.httpd.listening import CannotListen, listen
 from p2pmods.base.httpd.message import FileBody, Response, text
 from p2pmods.base.httpd.parser import ServerLimits
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.onefile import standalone_binary
+from p2pmods.base.util.addresses import join_host_port
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.info import format_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH, is_toolchain
@@ -127,7 +129,9 @@ class Share:
             if isinstance(error, CannotListen):
                 raise UserError(str(error)) from error
             raise
-        self._urls = [f"http://{address(*listener.getsockname()[:2])}/{self._url_word}" for listener in listeners]
+        self._urls = [
+            f"http://{join_host_port(*listener.getsockname()[:2])}/{self._url_word}" for listener in listeners
+        ]
         self._guests.clear()
         self._tiles_left = self._limits.max_share_tiles
         self.keep_open()
@@ -228,14 +232,14 @@ class Share:
     async def _info(self, module: ModuleVersion) -> Response | None:
         body = self._files.info(module)
         # On every system, `go` checks that a release exists by requesting the `.info` of its Linux toolchain.
-        if body is None and is_toolchain(module.path) and _toolchain_name(module.version) in await self._toolchains():
+        if body is None and is_toolchain(module.path) and toolchain_name(module) in await self._toolchains():
             body = format_info(synthesize_info(module))
         return None if body is None else Response(200, [("Content-Type", "application/json")], body)
 
     async def _toolchains(self) -> list[str]:
         """Return the names of the toolchains cached for any platform, such as `go1.26.5`, newest last."""
         versions = await trio.to_thread.run_sync(self._files.versions, TOOLCHAIN_PATH)
-        return list(dict.fromkeys(map(_toolchain_name, versions)))
+        return list(dict.fromkeys(toolchain_name(ModuleVersion(TOOLCHAIN_PATH, version)) for version in versions))
 
     async def _sumdb_response(self, endpoint: str) -> Response | None:
         """Serve a checksum database endpoint from the cache.
@@ -282,11 +286,6 @@ class Share:
 
 def _log_error(_request: Request | None, error: BaseException) -> None:
     log_internal_error("the share request handler", error)
-
-
-def _toolchain_name(version: str) -> str:
-    """Return the release name in a toolchain version: `go1.26.5` for `v0.0.1-go1.26.5.linux-amd64`."""
-    return version.partition("-")[2].rpartition(".")[0]
 
 
 def _lan_addresses() -> list[str]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from p2pmods.base.errors import MalformedData
+from p2pmods.base.util.addresses import join_host_port
 from p2pmods.protocol.identity.key import (
     CACHE_SIZE,
     PUBLIC_SIZE,
@@ -63,7 +64,7 @@ class Endpoint:
     port: int = attrs.field(validator=between(1, 65535))
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 @part

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ class SourceLimits:
     """
 
     def __init__(self, now: float) -> None:
-        self._buckets: OrderedDict[str, TokenBucket] = OrderedDict()
+        self._buckets: BoundedDict[str, TokenBucket] = BoundedDict(MAX_SOURCES)
         self._unvalidated_bucket = TokenBucket(UNVALIDATED_RATE, UNVALIDATED_BURST)
         self._validated: OrderedDict[Address, float] = OrderedDict()
         self._validated_hosts: dict[str, int] = {}
@@ -36,8 +37,6 @@ class SourceLimits:
         host = sender[0]
         bucket = self._buckets.get(host)
         if bucket is None:
-            if len(self._buckets) >= MAX_SOURCES:
-                self._buckets.popitem(last=False)
             bucket = self._buckets[host] = TokenBucket(HOST_RATE, HOST_BURST)
         self._buckets.move_to_end(host)
         # A flood from spoofed addresses can exhaust the quota of unknown hosts, but not that of members.

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import json
 import threading
-from collections import OrderedDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
 from p2pmods.base.errors import StoreError
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.proxy.alarms.kinds import (
@@ -62,7 +62,7 @@ class UnprovenDeliveries:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._deliveries: OrderedDict[FileKey, list[tuple[float, str]]] = OrderedDict()
+        self._deliveries: BoundedDict[FileKey, list[tuple[float, str]]] = BoundedDict(MAX_TRACKED_FILES)
 
     def __len__(self) -> int:
         return len(self._deliveries)
@@ -72,8 +72,6 @@ class UnprovenDeliveries:
         deliveries = self._deliveries.setdefault(key, [])
         if len(deliveries) < MAX_DELIVERIES_PER_FILE:
             deliveries.append((self._clock(), client))
-        if len(self._deliveries) > MAX_TRACKED_FILES:
-            self._deliveries.popitem(last=False)
 
     def forget(self, key: FileKey) -> None:
         """Forget the deliveries of a file that has been verified."""

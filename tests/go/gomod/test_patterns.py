@@ -26,9 +26,9 @@ def test_pattern_matches_whole_path_elements() -> None:
     assert not private.matches("rsc.io/privateer")
 
 
-def test_malformed_patterns_are_listed() -> None:
+def test_malformed_patterns_match_nothing_and_leave_the_others_working() -> None:
     patterns = Patterns("github.com/[acme,a\\,ok.com")
-    assert patterns.malformed == ("github.com/[acme", "a\\")
+    assert not patterns.matches("github.com/[acme")
     assert patterns.matches("ok.com/x")
 
 

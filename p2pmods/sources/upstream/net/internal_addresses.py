@@ -5,6 +5,8 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
+from p2pmods.base.util.addresses import parse_ip
+
 _NAT64_PREFIX: Final = ipaddress.IPv6Network("64:ff9b::/96")  # RFC 6052: the last 32 bits are an IPv4 address
 _FAKE_IP_RANGE: Final = ipaddress.IPv4Network("198.18.0.0/15")
 
@@ -15,10 +17,8 @@ def is_fake_address(text: str) -> bool:
     Some local proxies resolve every name to such an address in order to intercept the connection. They use the
     benchmarking range (RFC 2544), which no real host has.
     """
-    try:
-        return ipaddress.ip_address(text) in _FAKE_IP_RANGE
-    except ValueError:
-        return False
+    address = parse_ip(text)
+    return address is not None and address in _FAKE_IP_RANGE
 
 
 def is_internal_name(host: str) -> bool:
@@ -31,9 +31,7 @@ def is_machine_local_address(text: str) -> bool:
 
     Returns True if `text` is not a valid address.
     """
-    try:
-        address = ipaddress.ip_address(text)
-    except ValueError:
+    if (address := parse_ip(text)) is None:
         return True
     address = getattr(address, "ipv4_mapped", None) or address
     return address.is_loopback or address.is_unspecified or address.is_link_local or is_fake_address(str(address))
@@ -41,9 +39,7 @@ def is_machine_local_address(text: str) -> bool:
 
 def is_internal_address(text: str) -> bool:
     """Return whether `text` is an address (not a name) that is reachable only from this machine or network."""
-    try:
-        address = ipaddress.ip_address(text.strip("[]"))
-    except ValueError:
+    if (address := parse_ip(text.strip("[]"))) is None:
         return False
     if isinstance(address, ipaddress.IPv6Address):
         translated = ipaddress.IPv4Address(int(address) & 0xFFFFFFFF) if address in _NAT64_PREFIX else None

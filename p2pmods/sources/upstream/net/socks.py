@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import ipaddress
 import struct
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.addresses import parse_ip
 from p2pmods.sources.upstream.net.streams import ConnectFailed
 
 if TYPE_CHECKING:
@@ -71,9 +71,7 @@ class _ReplyReader:
 
 
 def _encode_address(host: str) -> bytes:
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
+    if (address := parse_ip(host)) is None:
         return bytes([_NAME]) + _length_prefixed(host)
     return bytes([_IPV4 if address.version == 4 else _IPV6]) + address.packed
 

@@ -9,6 +9,8 @@ import ipaddress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.util.addresses import parse_ip
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -31,7 +33,7 @@ class WebProxies:
         return proxy if "://" in proxy else f"http://{proxy}"
 
     def _is_direct(self, host: str, port: int) -> bool:
-        address = _parse_address(host)
+        address = parse_ip(host.strip("[]"))
         if host == "localhost" or (address is not None and address.is_loopback):
             return True
         return any(_matches_no_proxy(entry, host, port, address) for entry in self.no_proxy)
@@ -45,13 +47,6 @@ def read_web_proxies(environ: Mapping[str, str]) -> WebProxies:
 
     no_proxy = tuple(e.strip().lower() for e in value("NO_PROXY").split(",") if e.strip())
     return WebProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), no_proxy)
-
-
-def _parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(text.strip("[]"))
-    except ValueError:
-        return None
 
 
 def _matches_no_proxy(
@@ -72,7 +67,7 @@ def _matches_no_proxy(
         entry, _, entry_port = entry.rpartition(":") if not entry.endswith("]") else (entry, "", "")
         if entry_port and entry_port != str(port):
             return False
-    if (entry_address := _parse_address(entry)) is not None:
+    if (entry_address := parse_ip(entry.strip("[]"))) is not None:
         return entry_address == address
     name = entry.removeprefix("*")
     if name.startswith("."):  # `.example.com`: subdomains only

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
+from p2pmods.base.util.addresses import join_host_port
 from p2pmods.go.gomod.server_url import parse_url
 from p2pmods.sources.upstream.errors import UpstreamRefused, UpstreamUnavailable
 from p2pmods.sources.upstream.proxy.goauth import Headers, authorization, basic_auth, find_credentials
@@ -37,7 +38,7 @@ class RequestUrl:
     @property
     def authority(self) -> str:
         """The `host:port`, which is the key for all per-host state."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
     @property
     def full_url(self) -> str:

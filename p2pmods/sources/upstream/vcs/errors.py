@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 
-_SOURCE: Final = "version control"
+SOURCE: Final = "version control"
 _MAX_CHARS_BEFORE_HINT: Final = 250  # `go` prints only the start of an error, and the hint must fit
 _INTERNAL_RULE: Final = "which is allowed only for modules in GOPRIVATE or GONOPROXY"
 _URL: Final = re.compile(r"(?:([a-z+]+)://)?(?:[^/]*@)?(\[[^\]]*\]|[^/:]*)", re.IGNORECASE)
@@ -99,10 +99,10 @@ def _refuse_internal(host: str, addresses: Iterable[str]) -> None:
     advice = "if you trust this host, add the module's path to GOPRIVATE"
     for text in addresses:
         if is_internal_name(text):
-            raise UpstreamRefused(_SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}", advice=advice)
+            raise UpstreamRefused(SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}", advice=advice)
         if is_internal_address(text) and (text == host or not is_fake_address(text)):
             reason = f"{host} resolves to the internal address {text}, {_INTERNAL_RULE}"
-            raise UpstreamRefused(_SOURCE, reason, advice=advice)
+            raise UpstreamRefused(SOURCE, reason, advice=advice)
 
 
 async def resolve_host(host: str) -> list[str]:
@@ -113,8 +113,6 @@ async def resolve_host(host: str) -> list[str]:
         return []
     return [str(entry[4][0]) for entry in results]
 
-
-SOURCE: Final = "version control"
 
 _MAX_MESSAGE_CHARS: Final = 400
 
