@@ -106,26 +106,32 @@ class Keeper:
         """Fetch missing files until canceled."""
         state: object = None
         missing: dict[FileKey, _Missing] = {}
-        sources, next_at = frozenset[str](), -math.inf
+        sources = frozenset[str]()
+        next_at = -math.inf
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
             if state != self._state():
                 await self._gate.wait_idle()
                 before = missing
                 with suppress(StoreError):  # The disk check reports it.
-                    state, missing = self._state(), await trio.to_thread.run_sync(self._find_missing)
+                    current = self._state()
+                    missing = await trio.to_thread.run_sync(self._find_missing)
+                    state = current  # only after a success, so that the next turn tries again
                 self._attempts = {
                     key: tried for key, tried in self._attempts.items() if missing.get(key) == before[key]
                 }
                 next_at = -math.inf
-            known, sources = sources, self._sources() if missing else sources
+            known = sources
+            if missing:
+                sources = self._sources()
             if not sources <= known:
                 self._attempts = {key: tried for key, tried in self._attempts.items() if not tried.is_temporary}
                 next_at = -math.inf
             if (now := trio.current_time()) < next_at:  # A mirror may lack hundreds of files for good.
                 continue
             times = {key: self._attempts.get(key, _Attempts()).next_at for key in missing}
-            due, next_at = [key for key, at in times.items() if at <= now], min(times.values(), default=math.inf)
+            due = [key for key, at in times.items() if at <= now]
+            next_at = min(times.values(), default=math.inf)
             problem = self._gate.problem(for_others=False) if due else None
             self.problem = problem if any(missing[key].demand is Demand.OWN for key in due) else None
             if due and problem is None:
@@ -202,7 +208,8 @@ class Keeper:
             self.problem = problem
         if problem is not None or not is_wanted():
             return
-        is_temporary, count = True, self._attempts.get(key, _Attempts()).count + 1
+        is_temporary = True
+        count = self._attempts.get(key, _Attempts()).count + 1
         try:
             with unattended():
                 size = await self._fetch(key, missing[key].h1)
