@@ -73,10 +73,9 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     replication = build_replication(context, core, upstream, sumdb, ingest, fetch)
     sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, replication, bucket, reader)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
-    control.commands.bucket_url = context.config.bucket
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
     watch_builds(replication, context, fetch, api.build_watcher)
-    control.commands.is_withheld = lambda path: path in ingest.prover.module_cache_paths.withheld
+    # A cycle: the servers answer with the status report, which describes them.
     control.commands.https_report = partial(_https_report, api)
     control.status.docker = api.server.docker
     return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, replication, sharing, control, api)

@@ -71,10 +71,10 @@ def build_control(
         mesh_commands=core.swarms.commands,
         is_scanned=lambda: ingest.maintenance.is_scanned,
         build_status=status.report,
+        config=config,
+        cooldown_report=fetch.cooldown.report,
+        is_withheld=lambda path: path in ingest.prover.module_cache_paths.withheld,
     )
-    commands.upstream = lambda: upstream.client
-    commands.writes_to_bucket = config.writes_to_bucket
-    commands.cooldown_report = fetch.cooldown.report
     file_commands = FileCommands(
         store,
         fetch.local_files,

@@ -63,8 +63,8 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         vcs_credentials=config.vcs_credentials,
         environ=environ,
         host_checker=proxy.host_checker,
+        node_url=lambda: f"{context.url}/{core.sessions.own_token}" if needs_token else context.url,
     )
-    vcs.node_url = lambda: f"{context.url}/{core.sessions.own_token}" if needs_token else context.url
     client = Upstream(core.privacy, client=proxy, vcs=vcs, reachability=reachability)
     return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))
 

@@ -125,7 +125,7 @@ class _DirectoryState:
         projects = Projects(self.data, time.time, ProjectLimits())
         follower = Follower(projects, os.environ, ProjectLimits())
         used_files = UsedFiles(self.data, projects, None, time.time, ProjectLimits())
-        commands = StoreCommands(
+        return StoreCommands(
             store,
             local_files,
             ProjectReports(projects, follower, used_files, store, local_files),
@@ -134,11 +134,9 @@ class _DirectoryState:
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,
             is_scanned=lambda: config is not None,
             build_status=partial(self._status, config),
+            upstream=lambda: None if config is None else self._open_upstream(config),
+            writes_to_bucket=config is not None and config.writes_to_bucket,
         )
-        if config is not None:
-            commands.upstream = partial(self._open_upstream, config)
-        commands.writes_to_bucket = config is not None and config.writes_to_bucket
-        return commands
 
     @cached_property
     def swarms(self) -> SwarmControl:

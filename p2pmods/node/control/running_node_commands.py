@@ -17,14 +17,17 @@ from p2pmods.node.control.store_commands import StoreCommands
 from p2pmods.node.control.store_reports import private_files
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from p2pmods.base.reports.dashboard import LiveReport
     from p2pmods.base.reports.mesh import OfferedReport
+    from p2pmods.base.reports.modules import CooldownReport
     from p2pmods.base.reports.sessions import CommandReport
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.projects.reports import ProjectReports
+    from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.node.control.mesh_commands import MeshCommands
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
@@ -37,7 +40,7 @@ MAX_LISTED_DOWNLOADS: Final = 10  # downloads in progress that `live` lists, zip
 
 
 class NodeCommands(StoreCommands):
-    """A running node as commands see it. See `StoreCommands` for `is_scanned` and `build_status`."""
+    """A running node as commands see it. `StoreCommands` describes the arguments that it shares."""
 
     def __init__(
         self,
@@ -52,6 +55,9 @@ class NodeCommands(StoreCommands):
         mesh_commands: MeshCommands,
         is_scanned: Callable[[], bool],
         build_status: Callable[[StoreCommands], StatusReport],
+        config: Config,
+        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]],
+        is_withheld: Callable[[str], bool],
     ) -> None:
         super().__init__(
             store,
@@ -62,6 +68,11 @@ class NodeCommands(StoreCommands):
             in_module_cache=local_files.in_module_cache,
             is_scanned=is_scanned,
             build_status=build_status,
+            upstream=lambda: upstream,
+            writes_to_bucket=config.writes_to_bucket,
+            bucket_url=config.bucket,
+            cooldown_report=cooldown_report,
+            is_withheld=is_withheld,
         )
         self._sumdb = sumdb
         self._upstream = upstream

@@ -37,6 +37,8 @@ class StoreCommands:
 
     `privacy` is None if the settings cannot be read. Counts that depend on Go's module cache
     are unknown until `is_scanned()` is true. `build_status` assembles the status report around `store_status`.
+    `upstream` returns None if the settings cannot be read. Only a running node passes the last three arguments;
+    `PublicPaths` explains `is_withheld`.
     """
 
     def __init__(
@@ -50,6 +52,11 @@ class StoreCommands:
         in_module_cache: Callable[[], Usage | None],
         is_scanned: Callable[[], bool],
         build_status: Callable[[StoreCommands], StatusReport],
+        upstream: Callable[[], Upstream | None] = lambda: None,
+        writes_to_bucket: bool = False,
+        bucket_url: str | None = None,
+        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown,
+        is_withheld: Callable[[str], bool] = lambda _path: False,
     ) -> None:
         self.store = store
         self.local_files = local_files
@@ -61,12 +68,12 @@ class StoreCommands:
         self.projects = projects
         self._project_threads = trio.CapacityLimiter(64)  # A blocked directory must not use up the store's threads.
         self.project_summary: ProjectsSummary | None = None  # as of the last `count_held`
-        self.bucket_url: str | None = None  # set by a running node that has a bucket
-        self.cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown  # likewise
-        self.is_withheld: Callable[[str], bool] = lambda _path: False  # likewise; see `PublicPaths`
-        self.https_report: Callable[[], HttpsReport | None] = lambda: None  # likewise, once its servers are built
-        self.upstream: Callable[[], Upstream | None] = lambda: None  # None if the settings cannot be read
-        self.writes_to_bucket = False
+        self.upstream = upstream
+        self.writes_to_bucket = writes_to_bucket
+        self.bucket_url = bucket_url
+        self.cooldown_report = cooldown_report
+        self.is_withheld = is_withheld
+        self.https_report: Callable[[], HttpsReport | None] = lambda: None  # a cycle: set once the servers are built
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
 

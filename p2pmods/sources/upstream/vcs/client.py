@@ -103,12 +103,14 @@ class VersionControl:
         extra_env: Mapping[str, str] | None = None,
         settings: Callable[[Mapping[str, str]], Mapping[str, str]] = read_go_settings,
         host_checker: HostChecker | None = None,
+        node_url: Callable[[], str] = str,
     ) -> None:
         """`go` is the node's own `go` command, or None if there is none.
 
         `vcs_credentials` lets the runs in the node's own environment use the user's credentials. `settings` reads
         Go's settings from an environment. It is called in a thread, once per environment. `host_checker` detects an
-        unresponsive host, which Git would wait a long time for.
+        unresponsive host, which Git would wait a long time for. `node_url` returns the URL of the node's module
+        proxy, which serves toolchains.
         """
         self._go = go
         self._reachability = reachability
@@ -118,7 +120,7 @@ class VersionControl:
         self._may_use_credentials = vcs_credentials
         self._extra_env = extra_env
         self._read_go_settings = settings
-        self.node_url: Callable[[], str] = str  # set by the node, whose module proxy serves toolchains
+        self._node_url = node_url
         self._host_checker = host_checker
         self._settings: Mapping[str, str] | None = None
         self._git_http: tuple[tuple[str, str], ...] = ()
@@ -350,9 +352,9 @@ class VersionControl:
         if version >= _toolchain_version(f"-go{needed}") and command is not None:
             return _GoCommand(command, {})
         default = self._default_go(settings)
-        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self.node_url():
+        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self._node_url():
             return None
-        return _GoCommand(default.command, toolchain_environment(self.node_url(), path, settings))
+        return _GoCommand(default.command, toolchain_environment(self._node_url(), path, settings))
 
     async def _read_settings(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
         """Return Go's settings in `client_env`, or in the node's own environment if it is None."""

@@ -97,7 +97,7 @@ def make_vcs(
     if found is None:
         pytest.skip("no go command")
     guard = hosts or InternalHostGuard(environ={}, resolve=resolve_nothing)
-    vcs = VersionControl(
+    return VersionControl(
         temp.__class__(found),
         temp,
         reachability=HostReachability(),
@@ -105,9 +105,8 @@ def make_vcs(
         hosts=guard,
         extra_env=extra_env,
         settings=lambda _environ: settings or {},
+        node_url=lambda: node,
     )
-    vcs.node_url = lambda: node
-    return vcs
 
 
 async def fetch(vcs: VersionControl, kind: FileKind, module: ModuleVersion = V1) -> bytes:
