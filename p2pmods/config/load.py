@@ -32,7 +32,7 @@ from p2pmods.config.tokens import tokens_path
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.go.gomod.goproxy import ProxyStep
-from p2pmods.go.gomod.gosumdb import SumdbSetting, format_gosumdb
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME, SumdbSetting, format_gosumdb
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 __all__ = ["default_data", "load_config", "load_offline", "load_private", "load_tokens_path", "may_serve_remote"]
 
 GO_KEYS: Final = ("GOPROXY", "GOSUMDB", "GOPRIVATE", "GONOPROXY", "GONOSUMDB", "GOMODCACHE", "GOPATH")
-DEFAULT_SUMDB: Final = "sum.golang.org"  # cmd/go's default for GOSUMDB; its key is built in
 
 
 def load_config(
@@ -251,7 +250,7 @@ class _Loader:
         if gosumdb is None:
             gosumdb = self._go_files.get("GOSUMDB")
         self._parse_and_set(
-            "sumdb", RawValue(gosumdb, "go env GOSUMDB") if gosumdb else RawValue(DEFAULT_SUMDB, "default")
+            "sumdb", RawValue(gosumdb, "go env GOSUMDB") if gosumdb else RawValue(PUBLIC_NAME, "default")
         )
 
     def _load_patterns(self) -> None:

@@ -24,9 +24,9 @@ from p2pmods.builds.projects.required_files import listed_files
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.go.gocmd.build_mode import BuildMode
-from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.protocol.replication.needs import (
     MAX_NAME,
     MAX_NEEDS,

@@ -10,6 +10,7 @@ import psutil
 
 from p2pmods.base.errors import printable
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
+from p2pmods.base.util.addresses import join_host_port
 from p2pmods.cli.client.control_api import http_request
 
 PROBE_TIMEOUT: Final = 1.0
@@ -31,7 +32,7 @@ def describe_listener(host: str, port: int) -> str:
     The result is `another p2pmods node`, `process 123 (name)` or `another program`.
     """
     name = describe_process_on(host, port)
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    address = join_host_port(host, port)
     with contextlib.suppress(OSError):
         status, body = http_request(f"http://{address}", "GET", "/-/healthz", {}, None, PROBE_TIMEOUT)
         if status == 200 and body.strip() == b"ok":

@@ -11,8 +11,8 @@ from p2pmods.base.errors import P2pmodsError
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gocmd.settings import GoSettings
-from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.go.gomod.semver import sort_key
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath, UserError
-from p2pmods.config.load import DEFAULT_SUMDB
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.module import unescape_path
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -31,7 +31,7 @@ def reject_public_patterns(data: Path, patterns: Patterns, environ: Mapping[str,
     private = Patterns(go.get("GONOSUMDB") or go.get("GOPRIVATE"))
     cache = go.emulate_go_env()["GOMODCACHE"]
     for root in (data / "modules", Path(cache or "/nowhere", "cache", "download")):
-        for path in _recorded_paths(root / "sumdb" / DEFAULT_SUMDB / "lookup"):
+        for path in _recorded_paths(root / "sumdb" / PUBLIC_NAME / "lookup"):
             if patterns.matches(path) and not private.matches(path):
                 pattern = next(part for part in str(patterns).split(",") if Patterns(part).matches(path))
                 raise UserError(

@@ -12,7 +12,7 @@ from p2pmods.base.errors import printable, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural
 from p2pmods.config.machine_labels import read_names, short_id, with_names
-from p2pmods.node.control.health import UNREACHABLE_PEER_HINT, team_problem
+from p2pmods.node.control.health import ONLINE_STATES, UNREACHABLE_PEER_HINT, team_problem
 from p2pmods.node.control.verdict import PUBLIC as PUBLIC
 from p2pmods.node.control.verdict import teams
 
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.team import TeamMember
 
 MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
-ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")
 NOT_RUNNING: Final = "the node is not running"
 
 _SOURCE_NAMES: Final = {

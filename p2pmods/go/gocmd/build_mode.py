@@ -17,8 +17,9 @@ from p2pmods.base.errors import UserError
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 from p2pmods.go.gocmd.settings import GoSettings
-from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, local_go, newest
+from p2pmods.go.gocmd.toolchain_selection import LocalGo, local_go, newest
 from p2pmods.go.gomod.module import escape_path, escape_version
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from p2pmods.go.gomod.modfile import ModFile
 
-TOOLCHAIN_PATH: Final = "golang.org/toolchain"
 _VERSION: Final = re.compile(r"([0-9]+)(?:\.([0-9]+))?(?:\.([0-9]+))?(?:(alpha|beta|rc)([0-9]+))?")
 _KINDS: Final = {"": 0, "alpha": 1, "beta": 2, "rc": 3}  # 1.25 sorts before 1.25rc1, which sorts before 1.25.0.
 _MACHINES: Final = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64", "i686": "386"}

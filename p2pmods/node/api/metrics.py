@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.mesh.report import mesh_report, peer_reports
 from p2pmods.node.api.response_counts import DURATION_BOUNDS
+from p2pmods.node.control.health import ONLINE_STATES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.goproxy_list import UpstreamStatistics
     from p2pmods.store.store import StoreStatistics
 
-ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
 _FAILURE_REASONS: Final = {401: "refused", 403: "refused", 451: "refused", 429: "rate_limited"}
 
 

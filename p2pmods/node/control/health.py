@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import AttentionItem, FailureReport, SettingsReport, StatusReport
     from p2pmods.config import Config
 
+ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
 UNREACHABLE_PEER_HINT: Final = (
     "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
 )

@@ -55,8 +55,9 @@ from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.build_mode import BuildMode, missing_direct_files
 from p2pmods.go.gocmd.run_go import find_go
-from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
+from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
 from p2pmods.store.datadir.layout import Layout, pinned_path
 from p2pmods.store.limits import StoreLimits

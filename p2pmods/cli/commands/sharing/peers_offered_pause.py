@@ -14,7 +14,6 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import (
     NOT_RUNNING,
-    ONLINE_STATES,
     PUBLIC,
     all_peers,
     mesh_advice,
@@ -36,6 +35,7 @@ from p2pmods.cli.terminal.output import (
     table,
     terminal_width,
 )
+from p2pmods.node.control.health import ONLINE_STATES
 from p2pmods.version import short_version
 
 if TYPE_CHECKING:

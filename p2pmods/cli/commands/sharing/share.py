@@ -20,8 +20,9 @@ from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.building.get import get
 from p2pmods.cli.options import with_default, with_settings
 from p2pmods.cli.terminal.output import echo, plural, size, table, with_retry_hint
-from p2pmods.go.gocmd.toolchain_selection import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
+from p2pmods.go.gocmd.toolchain_selection import LocalGo, newest, toolchain_module, toolchain_name
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.go.gomod.version_list import parse_list
 
 if TYPE_CHECKING:
