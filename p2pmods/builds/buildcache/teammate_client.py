@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.errors import MalformedData, PeerError
-from p2pmods.go.gomod.inflate import FAST
+from p2pmods.go.gomod.inflate import EXACT, max_compressed_size
 from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
 from p2pmods.protocol.buildcache import (
     MAX_MODULES,
@@ -65,11 +65,12 @@ class BuildCacheClient:
         """Download and decompress a package, up to `compiled.size` bytes."""
         if compiled.size > self.limits.max_package_size:
             raise PeerError(self.node, f"compiled package is too large ({compiled.size:,} bytes)")
-        compressed = await self._request(GetCompiled(compiled.action, compiled.output), compiled.size + (1 << 10))
+        request = GetCompiled(compiled.action, compiled.output)
+        compressed = await self._request(request, max_compressed_size(compiled.size))
         self.downloaded.add(self.node, len(compressed))
         try:
-            return await trio.to_thread.run_sync(FAST.start().decompress, compressed, compiled.size)
-        except FAST.error as error:
+            return await trio.to_thread.run_sync(EXACT.start().decompress, compressed, compiled.size)
+        except EXACT.error as error:
             raise PeerError(self.node, f"cannot decompress the compiled package: {error}") from error
 
     async def _request(self, request: object, max_size: int) -> bytes:

@@ -1,9 +1,9 @@
 """Raw deflate and CRC-32. Decompression has two variants: EXACT for untrusted module zips, and FAST for the rest.
 
-EXACT uses zlib-ng, a faster fork of zlib, or else zlib. FAST uses libdeflate for streams that are completely in
-memory, and isal for the others. All return the same bytes for every stream that Go's compress/flate accepts.
+EXACT uses zlib-ng, a faster fork of zlib, or else zlib. FAST is the same, except that it uses libdeflate for streams
+that are completely in memory. All return the same bytes for every stream that Go's compress/flate accepts.
 
-But isal and libdeflate also accept streams that Go and zlib reject (incomplete Huffman codes). A malicious peer could
+But libdeflate also accepts streams that Go and zlib reject (incomplete Huffman codes). A malicious peer could
 therefore distribute a zip with the correct hash that no `go` command can read. So a module zip may be read with FAST
 only if `go` would have received the same bytes without p2pmods. zlib, zlib-ng and Go agreed on all of over 100,000
 mutated and specially constructed streams.
@@ -11,11 +11,15 @@ mutated and specially constructed streams.
 
 from __future__ import annotations
 
-import zlib
 from dataclasses import dataclass, replace
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Protocol
+
+try:
+    from zlib_ng import zlib_ng as zlib
+except ImportError:  # There is no wheel for this platform.
+    import zlib  # type: ignore[no-redef, unused-ignore]
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Decompressor(Protocol):
-    """The common interface of isal's and zlib's decompression objects, documented in zlib."""
+    """The common interface of zlib-ng's and zlib's decompression objects, documented in zlib."""
 
     @property
     def eof(self) -> bool: ...
@@ -76,38 +80,24 @@ def _whole(data: Buffer, crc: int, size: int) -> Buffer:
     return content if len(content) == size and deflate.crc32(content) == crc else b""
 
 
-ZLIB = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
-EXACT: Inflater
-FAST: Inflater
-whole: Callable[[Buffer, int, int], Buffer]
-crc32: Callable[[Buffer, int], int]
-compress_fast: Callable[[bytes], bytes]  # Compresses to a raw deflate stream, as fast as possible.
+def compress_fast(data: bytes) -> bytes:
+    """Compress `data` to a raw deflate stream, favoring speed.
 
-try:
-    from zlib_ng import zlib_ng
-except ImportError:  # There is no wheel for this platform.
-    EXACT = ZLIB
-else:
-    EXACT = Inflater(
-        partial(zlib_ng.decompressobj, -zlib.MAX_WBITS),
-        zlib_ng.error,  # type: ignore[arg-type, unused-ignore]
-    )
+    zlib-ng's level 1 would be faster, but it makes incompressible data 5% larger, which a receiver would refuse.
+    """
+    return zlib.compress(data, level=2, wbits=-zlib.MAX_WBITS)
+
+
+def max_compressed_size(size: int) -> int:
+    """Return an upper bound for the result of `compress_fast`. Each block of incompressible data adds a header."""
+    return size + size // 1000 + (1 << 10)
+
+
+crc32: Callable[[Buffer, int], int] = zlib.crc32
+EXACT = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)  # type: ignore[arg-type, unused-ignore]
 try:
     import deflate
 except ImportError:
-    whole = _no_fast_path
+    FAST = EXACT
 else:
-    whole = _whole
-try:
-    from isal import isal_zlib
-except ImportError:
-    FAST, crc32 = replace(ZLIB, whole=whole), zlib.crc32
-    compress_fast = partial(zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
-else:
-    FAST = Inflater(
-        partial(isal_zlib.decompressobj, -zlib.MAX_WBITS),
-        isal_zlib.error,  # type: ignore[arg-type, unused-ignore]
-        whole,
-    )
-    crc32 = isal_zlib.crc32
-    compress_fast = partial(isal_zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
+    FAST = replace(EXACT, whole=_whole)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import importlib
-import sys
 import zlib
+from functools import partial
 from random import Random
 
 import pytest
 
-from p2pmods.go.gomod import inflate
-from p2pmods.go.gomod.inflate import EXACT, ZLIB, Inflater
+from p2pmods.go.gomod.inflate import EXACT, Inflater, compress_fast, max_compressed_size
 from tests.go.gomod.deflate_streams import edge_case_stream
+
+ZLIB = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
 
 
 def inflated(inflater: Inflater, data: bytes) -> bytes | None:
@@ -34,10 +34,9 @@ def test_exact_inflater_agrees_with_zlib_at_the_edge_of_the_format() -> None:
         assert inflated(EXACT, data) == content, data.hex()
 
 
-def test_exact_inflater_is_zlib_where_zlib_ng_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "zlib_ng", None)
-    try:
-        assert importlib.reload(inflate).EXACT.error is zlib.error
-    finally:
-        monkeypatch.undo()
-        importlib.reload(inflate)
+@pytest.mark.parametrize("size", [0, 100, 100_000, 4_000_000])
+def test_incompressible_data_stays_within_the_size_that_a_receiver_accepts(size: int) -> None:
+    data = Random(size).randbytes(size)
+    compressed = compress_fast(data)
+    assert len(compressed) <= max_compressed_size(size)
+    assert inflated(ZLIB, compressed) == data

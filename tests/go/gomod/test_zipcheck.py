@@ -319,10 +319,8 @@ def test_random_bytes_are_rejected(data: bytes) -> None:
             check(whole)
 
 
-@pytest.mark.parametrize("missing", [["isal"], ["deflate"], ["isal", "deflate"]])
-def test_fast_inflater_falls_back_when_a_library_is_missing(
-    missing: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("missing", [["zlib_ng"], ["deflate"], ["zlib_ng", "deflate"]])
+def test_inflaters_fall_back_when_a_library_is_missing(missing: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     for library in missing:
         monkeypatch.setitem(sys.modules, library, None)
     try:
@@ -330,7 +328,8 @@ def test_fast_inflater_falls_back_when_a_library_is_missing(
         monkeypatch.setattr(zip_entry_hashing, "crc32", reloaded.crc32)
         assert check(ZIP, inflater=reloaded.FAST) == check(ZIP)
         assert bool(reloaded.FAST.whole(deflate(b"a"), zlib.crc32(b"a"), 1)) is ("deflate" not in missing)
-        assert (reloaded.FAST.error is zlib.error) is ("isal" in missing)
+        assert (reloaded.EXACT.error is zlib.error) is ("zlib_ng" in missing)
+        assert zlib.decompress(reloaded.compress_fast(b"a"), -zlib.MAX_WBITS) == b"a"
     finally:
         monkeypatch.undo()
         importlib.reload(inflate)

@@ -217,7 +217,7 @@ async def test_a_damaged_base(upgrade: Upgrade, damage: Callable[[bytes], bytes]
 
 
 async def test_a_base_whose_deflate_stream_go_would_reject_is_not_used(upgrade: Upgrade) -> None:
-    # Both streams hold the same text in as many bytes. Only the fast inflaters accept the first.
+    # Both streams hold the same text in as many bytes. Only the fast inflater accepts the first.
     text = b"u" * 11
     incomplete = deflate_incomplete_codes(text)
     empty_blocks, rest = divmod(len(incomplete) - len(text) - 5, 5)
