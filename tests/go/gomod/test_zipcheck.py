@@ -115,7 +115,7 @@ def test_corrupt_content_is_detected_when_inflating_in_chunks(name: str, step: i
     ],
 )
 def test_inconsistent_end_record_fields_are_rejected(from_end: int, replacement: bytes, reason: str) -> None:
-    data = bytearray(corpus()["zip64-from-65535-entries"].data)
+    data = bytearray(corpus()["zip64-not-needed"].data)
     at = len(data) - from_end
     data[at : at + len(replacement)] = replacement
     with pytest.raises(ZipRefused, match=reason):
