@@ -335,6 +335,15 @@ async def test_a_burst_is_checked_against_go_sum_first_and_against_the_database_
         assert client.node.store.indexed_copies(ZIP)[0].proven
 
 
+async def test_a_burst_that_matches_go_sum_needs_no_checksum_records_during_an_outage(world, s3, burst):
+    fill_fake(s3, world)
+    for path in [path for path in s3.files if "/sumdb/" in path]:
+        del s3.files[path]
+    async with world.node(bucket="s3://modules", offline=True) as client:
+        assert (await zip_for_go_sum(client, sums(world, [WIDGET]))).content == world.zips[WIDGET]
+        assert (await client.get(ZIP)).status_code == 404
+
+
 @pytest.mark.parametrize("is_go_sum_tampered", [False, True])
 async def test_a_tampered_zip_in_a_burst_reaches_only_a_command_that_asks_for_its_hash(
     world, s3, burst, is_go_sum_tampered
