@@ -38,5 +38,5 @@ async def team(world, monkeypatch):
 async def ann(team):
     """A machine that has compiled the project and offers its packages."""
     machine = await team.machine("ann")
-    await machine.compile_and_offer()
+    await machine.offer_compiled_project()
     return machine

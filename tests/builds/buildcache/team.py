@@ -8,14 +8,16 @@ import base64
 import hashlib
 import os
 import re
+import shutil
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import trio
 
+from p2pmods.base.errors import P2pmodsError
 from p2pmods.builds.buildcache.gocache import GoCache
 from p2pmods.builds.buildcache.index import FILE_NAME, BuildCacheIndex
 from p2pmods.config.build_cache_switch import enable
@@ -56,12 +58,16 @@ class NodeActivity:
 
 @dataclass
 class Machine:
-    """One machine: a node, a copy of the project, and the environment for its `go` commands."""
+    """One machine: a node, a copy of the project, and the environment for its `go` commands.
+
+    `templates` is a directory in which the tests of one process keep the results of work that they all repeat.
+    """
 
     client: Client
     home: Path
     env: dict[str, str]
     activity: NodeActivity
+    templates: Path
     first_scan: int | None = None
 
     @property
@@ -87,9 +93,28 @@ class Machine:
         assert result.returncode == 0, result.stderr.decode()
         return result.stderr.decode()
 
+    async def fill_module_cache(self) -> None:
+        """Put the library into Go's module cache, unless a command has downloaded it already."""
+        template = self.templates / "modules"
+        module_cache = self.home / "go" / "pkg" / "mod"
+        is_new = not module_cache.exists()
+        if is_new and template.exists():
+            shutil.copytree(template, module_cache)
+            await self._look_up_records()
+        elif not all((module_cache / str(module)).exists() for module in SOURCES):
+            await self.go("-C", str(self.home), "mod", "download", *map(str, SOURCES))
+            if is_new:
+                shutil.copytree(module_cache, template)
+
+    async def _look_up_records(self) -> None:
+        """Have the node look up the library in the checksum database, as it does during a download."""
+        for module in SOURCES:
+            with suppress(P2pmodsError):
+                await self.client.node.sumdb.prove(module)
+
     async def build(self, *flags: str, **env: str) -> set[str]:
         """Build the project and return the packages that had to be compiled. The node does not see this command."""
-        await self.go("list", "-deps", "-f", "{{print}}", *flags, "./...", **env)
+        await self.fill_module_cache()
         return set((await self.go("build", "-v", *flags, "./...", GOPROXY="off", **env)).split()) - {
             "example.org/app"
         }
@@ -135,13 +160,28 @@ class Machine:
 
     async def get_build(self, **env: str) -> Any:
         """Do what `p2pmods get --build` does."""
-        await self.go("list", "-deps", "-f", "{{print}}", "./...", **env)
+        await self.fill_module_cache()
         request = {"go": str(GO), "directory": str(self.project), "environ": self.env | env}
         return await self.client.control("POST", "compiled", request)
 
     async def compile_and_offer(self, **env: str) -> None:
         await self.build(**env)
         await self.get_build(**env)
+
+    async def offer_compiled_project(self) -> None:
+        """Like `compile_and_offer` on a new machine, but copy the build cache and the index of an earlier test."""
+        template = self.templates / "compiled"
+        index_file = self.client.node.config.data / FILE_NAME
+        if not template.exists():
+            await self.compile_and_offer()
+            shutil.copytree(self.cache.directory, template / "cache")
+            shutil.copy(index_file, template)
+            return
+        await self.fill_module_cache()
+        shutil.copytree(template / "cache", self.cache.directory, copy_function=shutil.copyfile)
+        shutil.copy(template / FILE_NAME, index_file)
+        with closing(sqlite3.connect(index_file)) as index, index:
+            index.execute("UPDATE packages SET cache = ?", (os.fsencode(self.cache.directory),))
 
     async def signers(self, package: str) -> list[list[str]]:
         """Return the signers of `package`, as `p2pmods why` lists them."""
@@ -211,6 +251,7 @@ class Team:
         env |= {"GOPROXY": client.node.url, "GOCACHE": str(home / "cache"), "GOPATH": str(home / "go")}
         if is_on:
             enable(client.node.config.data, trimpath=False)
-        self.machines.append(Machine(client, home, env, self.activity))
+        templates = self.cluster.world.directory.with_name("build cache templates")
+        self.machines.append(Machine(client, home, env, self.activity, templates))
         await wait_until_connected(*(machine.client for machine in self.machines))
         return self.machines[-1]

@@ -31,6 +31,7 @@ pytestmark = pytest.mark.go
 
 async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(team, ann):
     bob = await team.machine("bob")
+    await bob.go("mod", "download")
     assert (await bob.get_build())["taken"] == 3
     assert await bob.build() == set()
     assert await bob.signers(HIGH.path) == [[ann.id]]

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.go
 @pytest.fixture
 async def eve(team):
     machine = await team.machine("eve")
-    await machine.compile_and_offer()
+    await machine.offer_compiled_project()
     await machine.forge()
     return machine
 
@@ -105,77 +105,95 @@ async def test_forged_archive_with_the_genuine_build_id_is_rejected(team, ann):
     assert not bob.cache_contains(b"forged low")
 
 
-def patch_attestations(monkeypatch, machine, change):
-    """Make `machine` attest to `change(low, high)`, and serve whatever archives it has for those hashes."""
-    original, rows = (
-        BuildCacheServer._read_attestations,
-        [machine.compiled(package) for package in (LOW.path, HIGH.path)],
-    )
+class HostileTeammate:
+    """Ann offers the compiled project but alters her responses, and Bob tries to download it.
 
-    def patched_attestations(self, mesh, call):
-        assert original(self, mesh, call)
-        return pack_attestations(sign_attestations(machine.client.node.key.private, change(*rows)))
+    The cases of a test share these machines. The test ends with an honest response, which shows that Bob has
+    rejected each case on its merits, and not because he had stopped asking Ann.
+    """
 
-    def package(_self, _mesh, call):
-        content = machine.cache.read(next(row for row in rows if row.output == call.message.output))
-        return zlib.compress(content, wbits=-15)
+    def __init__(self, monkeypatch):
+        self._changes = {}
+        self._used = set()
+        for handler in ("_read_attestations", "_read_package"):
+            monkeypatch.setattr(BuildCacheServer, handler, self._altered(handler))
 
-    monkeypatch.setattr(BuildCacheServer, "_read_attestations", patched_attestations)
-    monkeypatch.setattr(BuildCacheServer, "_read_package", package)
+    def _altered(self, handler):
+        original = getattr(BuildCacheServer, handler)
 
+        def respond(server, mesh, call):
+            self._used.add(handler)
+            body = original(server, mesh, call)
+            return self._changes[handler](body, call) if handler in self._changes else body
 
-async def download_from_patched(team, name="bob"):
-    """Restart Ann's node so that it binds the patched handlers, then let a new machine download from it."""
-    ann = team.machines[0]
-    await team.cluster.stop(ann.client)
-    ann.client = await team.cluster.start("ann")
-    bob = await team.machine(name)
-    return bob, (await bob.get_build())["taken"]
+        return respond
 
+    async def start(self, team):
+        self.ann = await team.machine("ann")
+        await self.ann.offer_compiled_project()
+        self.bob = await team.machine("bob")
 
-@pytest.mark.parametrize(
-    ("change", "taken"),
-    [
-        pytest.param(lambda low, high: [low, high], 2, id="true"),
-        pytest.param(lambda low, high: [attrs.evolve(low, action=high.action)], 0, id="under another action"),
-        pytest.param(lambda low, _: [attrs.evolve(low, size=2 << 30)], 0, id="2 GB"),
-        pytest.param(lambda low, _: [attrs.evolve(low, size=low.size - 1)], 0, id="longer than attested"),
-        pytest.param(
-            lambda low, _: [attrs.evolve(low, module="example.org/other@v1.0.0")], 0, id="unrequested module"
-        ),
-        pytest.param(lambda low, _: [attrs.evolve(low, variant=bytes(16))], 0, id="different build variant"),
-    ],
-)
-async def test_attestations_that_do_not_match_are_ignored(team, ann, monkeypatch, change, taken):
-    patch_attestations(monkeypatch, ann, change)
-    assert (await download_from_patched(team))[1] == taken
+    async def taken(self, **changes):
+        """Return how many packages Bob downloads while the functions in `changes` alter those handlers' bodies."""
+        self._changes = changes
+        self._used.clear()
+        report = await self.bob.get_build()
+        assert next(iter(changes), "_read_package") in self._used
+        return report["taken"]
 
 
-@pytest.mark.parametrize("body", [b"\xff" * 100, zlib.compress(bytes(1 << 20), wbits=-15), bytes(20 << 20)], ids=len)
+@pytest.fixture
+async def hostile(team, monkeypatch):
+    teammate = HostileTeammate(monkeypatch)
+    await teammate.start(team)
+    return teammate
+
+
+async def test_attestations_that_do_not_match_are_ignored(hostile):
+    ann = hostile.ann
+    low = ann.compiled(LOW.path)
+    high = ann.compiled(HIGH.path)
+
+    def serve_by_hash(_body, call):
+        [compiled] = [compiled for compiled in (low, high) if compiled.output == call.message.output]
+        return zlib.compress(ann.cache.read(compiled), wbits=-15)
+
+    async def taken(*attested):
+        body = pack_attestations(sign_attestations(ann.client.node.key.private, attested))
+        return await hostile.taken(_read_attestations=lambda *_: body, _read_package=serve_by_hash)
+
+    for change in (
+        {"action": high.action},
+        {"size": 2 << 30},
+        {"size": low.size - 1},
+        {"module": "example.org/other@v1.0.0"},
+        {"variant": bytes(16)},
+    ):
+        assert await taken(attrs.evolve(low, **change)) == 0, change
+    assert await taken(low, high) == 2
+
+
 @pytest.mark.parametrize("handler", ["_read_attestations", "_read_package"])
-async def test_malformed_and_oversize_bodies_are_rejected(team, ann, monkeypatch, handler, body):
-    monkeypatch.setattr(BuildCacheServer, handler, lambda *_: body)
-    bob, taken = await download_from_patched(team)
-    assert taken == 0
-    assert await bob.build() == SHARED
+async def test_malformed_and_oversize_bodies_are_rejected(hostile, handler):
+    for body in (b"\xff" * 100, zlib.compress(bytes(1 << 20), wbits=-15), bytes(20 << 20)):
+        assert await hostile.taken(**{handler: lambda *_, body=body: body}) == 0, len(body)
+    assert await hostile.bob.build() == SHARED
+    await hostile.bob.go("clean", "-cache")
+    assert await hostile.taken() == len(SHARED)
 
 
-@pytest.mark.parametrize("wrong", ["signature", "signer"])
-async def test_attestation_without_the_providers_valid_signature_is_ignored(team, ann, monkeypatch, wrong):
-    original = BuildCacheServer._read_attestations
+async def test_attestation_without_the_providers_valid_signature_is_ignored(hostile):
+    def wrong_signer(body, _call):
+        packages = [attestation.compiled for attestation in unpack_attestations(body)]
+        return pack_attestations(sign_attestations(Ed25519PrivateKey.generate(), packages))
 
-    def unsigned(*arguments):
-        attestations = unpack_attestations(original(*arguments))
-        if wrong == "signer":
-            return pack_attestations(
-                sign_attestations(
-                    Ed25519PrivateKey.generate(), [attestation.compiled for attestation in attestations]
-                )
-            )
+    def wrong_signature(body, _call):
+        attestations = unpack_attestations(body)
         return pack_attestations(attrs.evolve(attestation, signature=bytes(64)) for attestation in attestations)
 
-    monkeypatch.setattr(BuildCacheServer, "_read_attestations", unsigned)
-    assert (await download_from_patched(team))[1] == 0
+    for change in (wrong_signer, wrong_signature):
+        assert await hostile.taken(_read_attestations=change) == 0, change.__name__
+    assert await hostile.taken() == len(SHARED)
 
 
 @pytest.mark.limits(build_cache=BuildCacheLimits(report_rate_limit_per_peer=(0.001, 2), evidence_timeout=0.1))
