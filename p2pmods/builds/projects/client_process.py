@@ -203,9 +203,10 @@ def process_name(pid: int) -> str:
 
 
 def _socket_inodes(pid: int) -> Iterator[object]:
-    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+    # Avoid pathlib's overhead, because this runs for every `go` command when a new one connects.
+    for descriptor in os.listdir(f"/proc/{pid}/fd"):  # noqa: PTH208
         with suppress(FileNotFoundError):
-            if (link := str(descriptor.readlink())).startswith("socket:["):
+            if (link := os.readlink(f"/proc/{pid}/fd/{descriptor}")).startswith("socket:["):  # noqa: PTH115
                 yield int(link[8:-1])
 
 
