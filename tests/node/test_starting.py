@@ -17,20 +17,29 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
 
-MAX_STEPS = 10_000  # more task steps than any startup takes
+MAX_STEPS = 10_000  # more scheduler steps than any startup takes
 HANG_TIMEOUT = 20.0  # seconds after which the node counts as hung
 
 
 class StopAt(trio.abc.Instrument):
-    """Cancels `scope` just before task step `number`. `steps` keeps counting after that."""
+    """Cancels `scope` just before step `number` of the scheduler. `steps` keeps counting after that.
+
+    In one step, the scheduler runs each ready task up to its next checkpoint, in a random order. Stopping at every
+    step therefore cancels every task at each of its checkpoints.
+    """
 
     def __init__(self, number: int) -> None:
         self.scope = trio.CancelScope()
         self.steps = 0
         self._number = number
+        self._is_new_step = True
+
+    def after_io_wait(self, _timeout: float) -> None:
+        self._is_new_step = True
 
     def before_task_step(self, _task: trio.lowlevel.Task) -> None:
-        self.steps += 1
+        self.steps += self._is_new_step
+        self._is_new_step = False
         if self.steps == self._number:
             self.scope.cancel()
 

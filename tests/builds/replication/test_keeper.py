@@ -21,6 +21,7 @@ from tests.world import WIDGET, noise
 
 GADGET = ModuleVersion("example.org/acme/gadget", "v1.0.0")
 SECRET = ModuleVersion("corp.example/lib", "v1.0.0")
+QUICK_RETRIES = replace(QUICK, poll_interval=0.02)  # The first retry of a download comes after four intervals.
 
 
 def has(node, module, kind="zip"):
@@ -94,6 +95,7 @@ async def test_failed_download_is_retried_without_an_entry_in_the_failures(world
 
 @pytest.mark.parametrize("has_mod", [False, True])
 async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world, cluster, has_mod):
+    world.limits = replace(world.limits, projects=QUICK_RETRIES)
     world.publish()
     world.upstream.fault(".info", upstream_faults.status(404))
     world.upstream.fault(".zip", upstream_faults.status(404), times=3)
@@ -106,6 +108,7 @@ async def test_info_file_that_the_proxy_lacks_is_not_requested_again_soon(world,
 
 
 async def test_file_that_no_build_reads_and_the_proxy_lacks_is_not_requested_again_soon(world, cluster):
+    world.limits = replace(world.limits, projects=QUICK_RETRIES)
     world.publish(), world.publish(GADGET)
     node, files = await cluster.start("ann", replicate="own"), project_files(world, WIDGET)
     files["go.sum"] = project_files(world, GADGET, WIDGET)["go.sum"]

@@ -14,6 +14,7 @@ from p2pmods.node.api.app import MAX_UNAUTHENTICATED_BODY
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.store.store import Store
 from p2pmods.testing import upstream_faults as faults
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -62,15 +63,13 @@ async def test_large_body_without_the_token_is_rejected(world: World) -> None:
             assert response.status_code == status
 
 
-@pytest.mark.parametrize(
-    "headers", [{"Origin": "http://evil.example"}, {"Sec-Fetch-Site": "cross-site"}, {"Origin": "null"}]
-)
-async def test_cross_origin_write_is_rejected_even_with_the_token(world: World, headers: dict[str, str]) -> None:
+async def test_cross_origin_write_is_rejected_even_with_the_token(world: World) -> None:
     async with world.node() as node:
-        response = await node.http.post(
-            "/-/api/v1/sessions", json={}, headers={"Authorization": f"Bearer {node.secret}", **headers}
-        )
-    assert response.status_code == 403
+        for headers in ({"Origin": "http://evil.example"}, {"Sec-Fetch-Site": "cross-site"}, {"Origin": "null"}):
+            response = await node.http.post(
+                "/-/api/v1/sessions", json={}, headers={"Authorization": f"Bearer {node.secret}", **headers}
+            )
+            assert response.status_code == 403, headers
 
 
 MODULE_PATHS = [
@@ -131,11 +130,11 @@ async def test_typed_urls_and_same_origin_requests_are_allowed(world: World, sit
             assert (await node.get(MOD, **{"Sec-Fetch-Site": site})).text == "module example.org/acme/widget\n"
 
 
-@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"])
-async def test_module_api_is_read_only(world: World, method: str) -> None:
+async def test_module_api_is_read_only(world: World) -> None:
     async with world.node() as node:
-        response = await node.http.request(method, MOD)
-    assert (response.status_code, response.headers["Allow"]) == (405, "GET, HEAD")
+        for method in ("POST", "PUT", "DELETE", "PATCH", "OPTIONS"):
+            response = await node.http.request(method, MOD)
+            assert (response.status_code, response.headers["Allow"]) == (405, "GET, HEAD"), method
 
 
 async def test_head_and_range_requests_fetch_an_uncached_file(world: World) -> None:
@@ -273,17 +272,25 @@ async def test_prefixes_of_a_found_module_are_not_reported_as_missing(world: Wor
     assert [entry["name"].partition("@")[0].rstrip("/") for entry in report["missing"]] == ["example.org/other"]
 
 
-@pytest.mark.parametrize(
-    "body",
-    ["", "[]", "nonsense", '{"modules": "all"}', '{"modules": ["no-version"]}', '{"modules": [1]}', "[" * 9999],
-)
-async def test_malformed_control_request_gets_a_one_line_400(world: World, body: str) -> None:
+MALFORMED_BODIES = [
+    "",
+    "[]",
+    "nonsense",
+    '{"modules": "all"}',
+    '{"modules": ["no-version"]}',
+    '{"modules": [1]}',
+    "[" * 9999,
+]
+
+
+async def test_malformed_control_request_gets_a_one_line_400(world: World) -> None:
     async with world.node() as node:
-        response = await node.http.post(
-            "/-/api/v1/rm", content=body, headers={"Authorization": f"Bearer {node.secret}"}
-        )
-    assert response.status_code == 400
-    assert len(response.text.splitlines()) == 1
+        for body in MALFORMED_BODIES:
+            response = await node.http.post(
+                "/-/api/v1/rm", content=body, headers={"Authorization": f"Bearer {node.secret}"}
+            )
+            assert response.status_code == 400, body
+            assert len(response.text.splitlines()) == 1, body
 
 
 @pytest.mark.parametrize("body", [r'{"go_sum": "\ud800"}', r'{"go_sum": "a b c d", "origin": "\ud800"}'])
@@ -338,6 +345,7 @@ async def test_configured_token_is_required_on_loopback_too(world: World) -> Non
         assert (await node.get(MOD)).status_code == 404
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_strict_setup_takes_effect_without_a_restart(world: World) -> None:
     world.upstream.fault("acme", faults.status(500))
     async with world.node() as node:

@@ -42,6 +42,7 @@ DRIVER = shutil.which("chromedriver")
 FLAGS = (
     "--headless=new --disable-gpu --disable-quic --no-first-run --disable-background-networking"
     " --disable-component-update --disable-sync --window-size=1200,1000"
+    " --force-prefers-reduced-motion"  # Without a GPU, the animation of a transfer keeps a processor busy.
 )
 TIMEOUT = 15.0  # Seconds.
 FAST_TIMERS = "const later = setTimeout; window.setTimeout = (work, time) => later(work, time / 10)"

@@ -8,6 +8,7 @@ import shutil
 import socket
 import sys
 import threading
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 
@@ -113,10 +114,10 @@ async def test_prefetch_without_a_go_sum_predicts_exactly_what_go_mod_download_n
 
 @pytest.mark.parametrize("line", ["mod vendor", "mod tidy", "mod download", "get .", "list -mod=mod -deps ."])
 async def test_commands_that_ignore_vendor_are_prefetched(world, line):
-    directory = project(world, [world.publish(module) for module in MODULES[:12]])
+    directory = project(world, [world.publish(module) for module in MODULES[:6]])
     (directory / "vendor").mkdir()
     (directory / "vendor" / "modules.txt").touch()
-    require_concurrent_requests(world, ".zip", 8)
+    require_concurrent_requests(world, ".zip", 6)
     async with world.node() as node:
         await go(node, world.directory, f"-C project {line}")
 
@@ -216,6 +217,22 @@ with socket.socket() as sock:
     if how != "gone":
         print(sock.recv(12).split()[1].decode())
 """
+# Runs CLIENT in 100 processes for each directory, all at once. Forking is much cheaper than starting Python.
+MANY_CLIENTS = f"""
+import os, socket, sys
+client = compile({CLIENT!r}, "client", "exec")
+gate, opener = os.pipe()
+for directory in os.environ["DIRECTORIES"].split() * 100:
+    if os.fork() == 0:
+        os.close(opener)
+        os.chdir(directory)
+        os.read(gate, 1)
+        exec(client, {{"print": lambda status: os.write(1, f"{{directory}}:{{status}} ".encode())}})
+        os._exit(0)
+os.close(opener)
+for _ in range(200):
+    os.wait()
+"""
 WRONG_GO_SUM = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="/proc")
 as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs another user")
@@ -264,14 +281,13 @@ async def test_reused_port_is_attributed_to_the_new_command(world):
 @pytest.mark.usefixtures("always_identify_clients")
 @pytest.mark.limits(sessions=SessionLimits(identify_timeout=600))
 async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
-    async def expect(directory, status):
-        assert await request_as_process(node, directory) == status
-
-    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=WRONG_GO_SUM)
+    project(world, [world.publish()], "matching")
+    project(world, [WIDGET], "mismatching", go_sum=WRONG_GO_SUM)
+    line = f"go 0 {FileKey(WIDGET, FileKind.MOD).url_path} plain"
+    program = (sys.executable, "-ISc", MANY_CLIENTS)
     async with world.node() as node:
-        async with trio.open_nursery() as nursery:
-            for case in [(matching, 200), (mismatching, 403)] * 100:
-                nursery.start_soon(expect, *case)
+        result = await go(node, world.directory, line, program=program, DIRECTORIES="matching mismatching")
+        assert Counter(result.stdout.decode().split()) == {"matching:200": 100, "mismatching:403": 100}
         assert len(await commands(node)) == SessionLimits().max_recent_commands
 
 
@@ -279,13 +295,13 @@ async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("go.mod", b"module a\n" + b"require example.org/m000 v1.0.0\n" * 320_000),
+        ("go.mod", b"module a\nrequire example.org/m000 v1.0.0\n//".ljust(go_sessions.MAX_GO_MOD_BYTES + 1, b"x")),
         ("go.mod", b""),
         ("go.mod", b"module a\nrequire example.org/m000 v1.0.0\nreplace (\n"),
         ("go.sum", b"\xff\x00 no go.sum at all\n"),
         ("go.work", b'use "\\x00"\n'),
     ],
-    ids=["10 MB", "empty", "truncated", "garbage", "invalid path"],
+    ids=["too large", "empty", "truncated", "garbage", "invalid path"],
 )
 async def test_unreadable_project_is_served_and_none_of_its_modules_is_prefetched(world, name, text):
     directory = project(world, [world.publish(), world.publish(MODULES[0])])

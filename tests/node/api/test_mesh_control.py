@@ -11,6 +11,7 @@ import pytest
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_private_swarms import OFFICE, join, members
 from tests.polling import wait_until
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, Client, World, open_cluster
 
 if TYPE_CHECKING:
@@ -81,10 +82,10 @@ async def test_check_does_not_query_peers_for_a_private_path(world: World) -> No
         assert (await check(bob, [KEYS[2], key]))["nowhere"] == [KEYS[2], key]
 
 
-@pytest.mark.parametrize("key", [["example.org/a", "v1.0.0"], ["..", "v1.0.0", "zip"], [1, 2, 3], "x", None, {}])
-async def test_malformed_key_is_reported_as_nowhere(world: World, key: object) -> None:
+async def test_malformed_key_is_reported_as_nowhere(world: World) -> None:
     async with world.node(**world.meshed()) as node:
-        assert (await check(node, [key]))["nowhere"] == [key]
+        for key in (["example.org/a", "v1.0.0"], ["..", "v1.0.0", "zip"], [1, 2, 3], "x", None, {}):
+            assert (await check(node, [key]))["nowhere"] == [key], key
 
 
 async def test_metrics_count_links_peers_and_transfers(world: World) -> None:
@@ -134,14 +135,14 @@ async def test_metrics_and_status_show_a_disabled_mesh(world: World) -> None:
         assert (status["peer"], status["peers"], "--no-mesh" in status["mesh"]["problem"]) == (None, [], True)
 
 
-@pytest.mark.parametrize("paused", [None, 1, "yes", [True]])
-async def test_pause_requires_a_boolean(world: World, paused: object) -> None:
+async def test_pause_requires_a_boolean(world: World) -> None:
     async with world.node(**world.meshed()) as node:
-        response = await node.http.post(
-            "/-/api/v1/pause", json={"paused": paused}, headers={"Authorization": f"Bearer {node.secret}"}
-        )
-        assert response.status_code == 400
-        assert (await node.status())["mesh"]["state"] == "on"
+        for paused in (None, 1, "yes", [True]):
+            response = await node.http.post(
+                "/-/api/v1/pause", json={"paused": paused}, headers={"Authorization": f"Bearer {node.secret}"}
+            )
+            assert response.status_code == 400, paused
+            assert (await node.status())["mesh"]["state"] == "on", paused
 
 
 async def test_paused_node_uploads_nothing_even_if_already_advertised(world: World) -> None:
@@ -153,6 +154,7 @@ async def test_paused_node_uploads_nothing_even_if_already_advertised(world: Wor
         await wait_for_response(lambda: ann.control("GET", "offered"), lambda report: report["files"] == [])
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_a_failure_says_that_peers_were_not_asked_about_a_private_path(world: World) -> None:
     async with open_pair(world, private="example.org/acme", no_proxy="", no_sumdb="") as (_, bob):
         world.upstream.fault("/example.org/", faults.status(500))

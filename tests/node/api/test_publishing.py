@@ -194,26 +194,26 @@ async def test_cross_origin_upload_is_rejected(world: World) -> None:
     assert response.status_code == 403
 
 
-@pytest.mark.parametrize(
-    ("data", "reason"),
-    [
-        (b"no zip", "too short to be a zip"),
-        (quick_zip(LIB, {"lib.go": b"package lib\n"}), f"missing {LIB}/go.mod"),
-        (zip_of(mod="module git.corp.example/other\n"), "declares git.corp.example/other"),
-        (zip_of(mod="module (\n"), "malformed go.mod"),
-        (zip_of(ModuleVersion(LIB.path, "v2.0.0+incompatible")), "+incompatible version"),
-        (zip_of().replace(b"@v1.2.3", b"@v2.2.3"), "should be v0 or v1, not v2"),
-        (quick_zip(LIB, {"go.mod": b"module x\n", "A.go": b"", "a.go": b""}), "ignoring case"),
-        (zip_of()[:-30], "no end record"),
-    ],
-)
-async def test_invalid_zip_is_rejected_and_not_stored(world: World, data: bytes, reason: str) -> None:
+INVALID_ZIPS = [
+    (b"no zip", "too short to be a zip"),
+    (quick_zip(LIB, {"lib.go": b"package lib\n"}), f"missing {LIB}/go.mod"),
+    (zip_of(mod="module git.corp.example/other\n"), "declares git.corp.example/other"),
+    (zip_of(mod="module (\n"), "malformed go.mod"),
+    (zip_of(ModuleVersion(LIB.path, "v2.0.0+incompatible")), "+incompatible version"),
+    (zip_of().replace(b"@v1.2.3", b"@v2.2.3"), "should be v0 or v1, not v2"),
+    (quick_zip(LIB, {"go.mod": b"module x\n", "A.go": b"", "a.go": b""}), "ignoring case"),
+    (zip_of()[:-30], "no end record"),
+]
+
+
+async def test_invalid_zip_is_rejected_and_not_stored(world: World) -> None:
     async with world.node(**PRIVATE) as node:
-        response = await put(node, data)
-        assert (response.status_code, len(response.text.splitlines())) == (400, 1)
-        assert reason in response.text
-        assert (await node.status())["held"]["files"] == 0
-        assert list((node.node.config.data / "tmp").glob("*.part")) == []
+        for data, reason in INVALID_ZIPS:
+            response = await put(node, data)
+            assert (response.status_code, len(response.text.splitlines())) == (400, 1), reason
+            assert reason in response.text
+            assert (await node.status())["held"]["files"] == 0, reason
+            assert list((node.node.config.data / "tmp").glob("*.part")) == [], reason
 
 
 async def test_malformed_upload_requests_are_rejected(world: World) -> None:

@@ -17,9 +17,10 @@ from tests.proxy.fetch.test_upstream_block_check import (
     open_alarms,
     two_nodes,
 )
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, open_cluster
 
-pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=60))
+pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=60), upstream=QUICK_RETRIES)
 ACCESS_DENIED = faults.status(403, "AccessDenied")
 
 

@@ -12,6 +12,7 @@ from p2pmods.base.errors import Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed
 from p2pmods.testing import upstream_faults as faults
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -111,6 +112,7 @@ async def test_upstream_403_is_passed_to_the_client(world: World) -> None:
     assert "not for you" in response.text
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_upstream_failure_is_404_if_another_proxy_follows_and_503_otherwise(
     world: World,
 ) -> None:
@@ -134,22 +136,22 @@ async def test_error_text_fits_within_what_go_prints(world: World) -> None:
     assert "\n\n" not in text
 
 
-@pytest.mark.parametrize(
-    "path",
-    [
-        f"/example.org/{'x' * 5000}/@v/list",
-        f"/example.org/{'x' * 200}/@v/v1.0.0-{'y' * 200}.mod",
-        "/sumdb/sum.example.org/" + "%e2%82%ac" * 800,
-        "/sumdb/sum.example.org/two%c2%85lines",
-    ],
-)
-async def test_error_text_for_a_very_long_path_fits_within_what_go_prints(world: World, path: str) -> None:
+LONG_PATHS = [
+    f"/example.org/{'x' * 5000}/@v/list",
+    f"/example.org/{'x' * 200}/@v/v1.0.0-{'y' * 200}.mod",
+    "/sumdb/sum.example.org/" + "%e2%82%ac" * 800,
+    "/sumdb/sum.example.org/two%c2%85lines",
+]
+
+
+async def test_error_text_for_a_very_long_path_fits_within_what_go_prints(world: World) -> None:
     async with world.node() as node:
-        text = (await node.get(path)).text
-    assert text.startswith("p2pmods: ")
-    assert ": not found\n" in text
-    assert len(text.encode()) <= 648
-    assert len(text.splitlines()) <= 4
+        for path in LONG_PATHS:
+            text = (await node.get(path)).text
+            assert text.startswith("p2pmods: "), path
+            assert ": not found\n" in text, path
+            assert len(text.encode()) <= 648, path
+            assert len(text.splitlines()) <= 4, path
 
 
 def test_error_text_with_many_long_reasons_fits_within_what_go_prints() -> None:
@@ -248,26 +250,26 @@ async def test_branch_query_is_resolved_by_the_upstream_and_stores_no_file(world
         assert status["held"]["files"] == 0
 
 
-@pytest.mark.parametrize(
-    "path",
-    [
-        "/example.org/../etc/passwd",
-        "/example.org/acme/widget/@v/..%2f..%2fsecret.zip",
-        "/example.org/acme/widget/@v/v1.0.0.exe",
-        "/example.org/Acme/widget/@v/v1.0.0.mod",
-        "/example.org/acme/widget/@v/v1.0.0%00.mod",
-        "/example.org/acme/widget/@v/%252e%252e.mod",
-        "/example.org/acme/widget/@v/!!a.mod",
-        "/nodots/@v/list",
-        "/sumdb/127.0.0.1:0/latest",
-        "/sumdb/sum.example.com/lookup/a.b@v1.0.0",
-    ],
-)
-async def test_malicious_paths_are_rejected_without_an_upstream_request(world: World, path: str) -> None:
+MALICIOUS_PATHS = [
+    "/example.org/../etc/passwd",
+    "/example.org/acme/widget/@v/..%2f..%2fsecret.zip",
+    "/example.org/acme/widget/@v/v1.0.0.exe",
+    "/example.org/Acme/widget/@v/v1.0.0.mod",
+    "/example.org/acme/widget/@v/v1.0.0%00.mod",
+    "/example.org/acme/widget/@v/%252e%252e.mod",
+    "/example.org/acme/widget/@v/!!a.mod",
+    "/nodots/@v/list",
+    "/sumdb/127.0.0.1:0/latest",
+    "/sumdb/sum.example.com/lookup/a.b@v1.0.0",
+]
+
+
+async def test_malicious_paths_are_rejected_without_an_upstream_request(world: World) -> None:
     async with world.node() as node:
-        response = await node.get(path)
-    assert (response.status_code, response.headers["Cache-Control"]) == (404, "public, max-age=60")
-    assert world.upstream.requests == []
+        for path in MALICIOUS_PATHS:
+            response = await node.get(path)
+            assert (response.status_code, response.headers["Cache-Control"]) == (404, "public, max-age=60"), path
+            assert world.upstream.requests == [], path
 
 
 async def test_captive_portal_page_is_neither_served_nor_stored(world: World, tmp_path: Path) -> None:

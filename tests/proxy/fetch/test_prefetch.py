@@ -24,6 +24,7 @@ from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
+from tests.proxy.limits import QUICK_RETRIES
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
@@ -152,6 +153,7 @@ async def test_zips_that_go_sum_lists_but_the_build_does_not_use_are_not_prefetc
         assert (report["modules"], report["ahead"]["vain_files"], world.request_count(".zip")) == (1, 29, 1)
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_failed_prefetch_is_retried_when_go_requests_the_file(world: World) -> None:
     requested, prefetched = [world.publish(module) for module in MODULES[:2]]
     world.upstream.fault(f"{prefetched.path}/@v/v1.0.0.mod", faults.status(503), times=UpstreamLimits().max_attempts)

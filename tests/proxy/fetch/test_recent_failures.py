@@ -10,10 +10,13 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from tests.node.api.test_go_sessions import go, project
 from tests.node.api.test_prefix_search import PARENT, publish
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+pytestmark = pytest.mark.limits(upstream=QUICK_RETRIES)
 
 REQUEST_PATHS = [
     *(FileKey(WIDGET, kind).url_path for kind in FileKind),

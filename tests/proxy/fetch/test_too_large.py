@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.go.gomod import zipcheck
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.zip_reader_limits import ZIP_LIMITS
-from p2pmods.go.gomod.zipcheck import MAX_UNPACKED
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip
 from tests.world import WIDGET
@@ -65,9 +65,12 @@ def zeros(name: str, size: int) -> CraftedEntry:
 
 
 @pytest.mark.parametrize("more", [0, 1])
-async def test_unpacked_size_limit_is_exact(world: World, more: int) -> None:
-    offer(world, zeros("a", MAX_UNPACKED - 9), zeros("b", 9 + more))
-    await check_limit(world, MAX_UNPACKED + more, MAX_UNPACKED)
+async def test_unpacked_size_limit_is_exact(world: World, monkeypatch: pytest.MonkeyPatch, more: int) -> None:
+    assert zipcheck.MAX_UNPACKED == 500 << 20  # x/mod/zip.MaxZipFile, which takes seconds to inflate
+    limit = 3 << 20
+    monkeypatch.setattr(zipcheck, "MAX_UNPACKED", limit)
+    offer(world, zeros("a", limit - 9), zeros("b", 9 + more))
+    await check_limit(world, limit + more, limit)
 
 
 @pytest.mark.parametrize("more", [0, 1])

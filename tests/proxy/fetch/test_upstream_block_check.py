@@ -22,6 +22,7 @@ from tests.node.api.test_go_sessions import go, project
 from tests.node.api.test_publishing import put
 from tests.polling import wait_until
 from tests.proxy.fetch.test_prefetch import sums
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, noise, open_cluster, wait_offered, wait_until_connected
 
 KINDS: Final = ("info", "mod", "zip")
@@ -32,7 +33,7 @@ NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be ma
 MALWARE: Final = faults.status(403, NOTICE)
 
 # A busy test machine must not make a verdict late. Tests of the deadline set their own limits.
-pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=15))
+pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=15), upstream=QUICK_RETRIES)
 short_verdict_wait = pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05))
 
 

@@ -24,6 +24,7 @@ from p2pmods.sources.sumdb_client.interface import NoSumdb
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.testing import upstream_faults as faults
 from tests.privacy import FixedPrivacy
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
@@ -146,7 +147,7 @@ async def test_slow_local_clock_does_not_backdate_tree_heads(world: World) -> No
 
 
 @pytest.mark.parametrize("fault", [faults.status(500), faults.hang()])
-@pytest.mark.limits(search=SearchLimits(age_timeout=0.5))
+@pytest.mark.limits(search=SearchLimits(age_timeout=0.5), upstream=QUICK_RETRIES)
 async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, fault: faults.Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     backdate_log(world, days=8)
@@ -249,6 +250,7 @@ async def test_list_is_canonicalized_before_the_cooldown_applies(world: World) -
         assert await listed(node) == "v1.0.0"
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_cooldown_applies_to_the_cached_list_when_the_upstream_fails(world: World) -> None:
     publish(world, "v1.0.0")
     backdate_log(world, days=8)
@@ -380,7 +382,8 @@ async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> Non
     project = world.directory / "project"
     project.mkdir()
     (project / "go.mod").write_text("module example.com/main\n\ngo 1.21\n")
-    (project / "main.go").write_text(f'package main\n\nimport _ "{WIDGET.path}"\n\nfunc main() {{}}\n')
+    # A library builds at once, whereas a program would compile Go's runtime into the empty build cache.
+    (project / "lib.go").write_text(f'package lib\n\nimport _ "{WIDGET.path}"\n')
 
     async with world.node(cooldown="7d") as node:
         go = partial(run_go, project, node.node.url, world.log.verifier_key)

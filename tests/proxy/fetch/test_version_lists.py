@@ -12,6 +12,7 @@ from p2pmods.go.gomod.version_list import ListedVersion, parse_list
 from p2pmods.proxy.fetch import version_lists
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, Client, World
 
 LIST = "/example.org/acme/widget/@v/list"
@@ -104,6 +105,7 @@ async def test_newest_known_version_is_listed_and_its_zip_names_the_newest_cache
         assert (await node.file(WIDGET, "zip")).status_code == 200
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_last_response_is_used_when_the_upstream_fails_but_is_online(world: World) -> None:
     world.publish()
     async with world.node() as node:
@@ -191,6 +193,7 @@ async def test_web_page_is_not_accepted_as_a_list(world: World) -> None:
 
 
 @pytest.mark.parametrize("what", ["@v/list", "@latest", "@v/v1.0.0.info"])
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_package_of_a_cached_module_is_not_found_while_the_upstream_fails(world: World, what: str) -> None:
     """Otherwise `go install module/cmd/x@latest` would fail offline, although its module is cached."""
     files = {"go.mod": f"module {WIDGET.path}\n".encode(), "cmd/x/main.go": b"package main\n"}
