@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.node.api.dashboard import STATIC_FILES
 from tests.cli.runner import COMMAND_TIMEOUT
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.onefile
 ROOT = Path(__file__).parents[2]
 BUILT = ROOT / "dist" / "p2pmods"
+STATIC = ROOT / "p2pmods" / "node" / "api" / "static"
 MAX_STARTUP_CPU_TIME = 1.5  # Seconds of CPU time. Wall time would depend on the machine's other load.
 
 
@@ -66,17 +68,23 @@ def test_child_program_gets_a_node_but_not_the_bundled_libraries(run: Callable[.
     assert "LD_LIBRARY_PATH" not in output
 
 
-def test_binary_includes_the_dashboard_files(run: Callable[..., str]) -> None:
-    url = "os.environ['GOPROXY'].rpartition('/')[0] + '/-/page.js'"
-    code = f"import os, urllib.request; print(urllib.request.urlopen({url}).status)"
-    assert run("run", "--no-mesh", "--offline", "--", sys.executable, "-c", code) == "200\n"
+def test_binary_serves_the_dashboard_files(run: Callable[..., str], tmp_path: Path) -> None:
+    downloads = {path: name for path, (name, _) in STATIC_FILES.items()}
+    code = (
+        "import os, urllib.request\n"
+        f"for path, name in {downloads}.items():\n"
+        "    urllib.request.urlretrieve(os.environ['GOPROXY'].rpartition('/')[0] + path, name)"
+    )
+    run("run", "--no-mesh", "--offline", "--", sys.executable, "-c", code)
+    for name in downloads.values():
+        assert (tmp_path / name).read_bytes() == (STATIC / name).read_bytes(), name
 
 
 def test_binary_unpacks_no_source_files_or_bytecode_of_the_package(run: Callable[..., str], tmp_path: Path) -> None:
     """The modules are in the binary's archive, and every unpacked file slows down each start."""
     listing = run("run", "--no-mesh", "--offline", "--", shutil.which("find"), str(tmp_path / "tmp"), "-type", "f")
     unpacked = set(re.findall(r"/_MEI[^/]*/(p2pmods/.*)", listing))
-    dashboard = {str(file.relative_to(ROOT)) for file in ROOT.glob("p2pmods/node/api/static/*")}
+    dashboard = {str(file.relative_to(ROOT)) for file in STATIC.iterdir()}
     assert unpacked == dashboard | {"p2pmods/VERSION"}
 
 
