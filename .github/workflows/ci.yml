@@ -25,8 +25,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-          cache: pip
-          cache-dependency-path: requirements.lock
       - run: .ci/run ${{ matrix.stages }}
 
   # The README's test command, with the newest Python and the newest dependencies.
