@@ -1,4 +1,4 @@
-"""Building blocks that know nothing about Go modules or peers.
+"""Errors, logging, report types and generic building blocks, which every other package uses.
 
 - `errors.py` has the exception types, `problems.py` the form of a message with hints, `suggested_commands.py` the
   commands in those hints, and `logs.py` the logging configuration.
