@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -85,7 +86,10 @@ class Body(dict[str, Any]):
         return entries
 
     def absolute_path(self, name: str) -> str:
-        if not Path(path := self.field(name, str)).is_absolute():
+        path = self.field(name, str)
+        with rejecting_value_errors(f'invalid request: "{name}": '):
+            encoded = os.fsencode(path)
+        if b"\0" in encoded or not Path(path).is_absolute():
             raise invalid_field(name, "an absolute path")
         return path
 
