@@ -11,7 +11,7 @@ import click
 
 from p2pmods.base.errors import UsageError, printable
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.cli.fast_imports import deferred_dataclass_methods
+from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.cli.options import SettingOption, pop_settings, setting_options
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class LazyCommand(click.Command):
     def loaded(self) -> click.Command:
         """The real command. It has the function's flags, and its help is the summary and the function's docstring."""
         module, _, name = self._function.rpartition(".")
-        with deferred_dataclass_methods():
+        with fast_imports():
             function = getattr(import_module(f"p2pmods.cli.commands.{module}"), name)
         kind = {"cls": CommandGroup, "commands": self.commands} if self.commands else {"cls": DocumentedCommand}
         settings: dict[str, Any] = kind | self._settings

@@ -1,4 +1,4 @@
-"""Speed up importing the node's many modules, which is most of its startup time."""
+"""Speed up importing many modules, which is most of the startup time of a node or a command."""
 
 from __future__ import annotations
 
@@ -28,6 +28,9 @@ def _paused_gc() -> Iterator[None]:
 
     Importing creates a few hundred thousand permanent objects, and scanning them repeatedly takes 7% of the time.
     """
+    if not gc.isenabled():  # An enclosing block has paused it already.
+        yield
+        return
     gc.disable()
     try:
         yield

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.problems import Problem
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import TOKEN_PATTERN
@@ -88,10 +89,8 @@ def _harmed_programs(settings: SavedSettings) -> Iterator[tuple[str, str]]:
     """Yield the name and the harm of each program that uses these settings, except for p2pmods itself."""
     import psutil  # Imported late, because it is slow to load.
 
-    from p2pmods.builds.projects.client_process import PROCESS_ERRORS
-
     for pid in psutil.pids():
-        with suppress(*PROCESS_ERRORS):
+        with suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
             process = psutil.Process(pid)
             environ = process.environ()
             harm = settings.harm_to(environ)
