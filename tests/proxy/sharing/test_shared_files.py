@@ -33,7 +33,7 @@ PROOF = SumdbProof("sum.example.org", 0, 1)
 
 
 @dataclass
-class Case:
+class ServedFiles:
     """A PeerFiles on top of a fake store, fake uncommitted files and a fake checksum database."""
 
     directory: Path
@@ -89,51 +89,51 @@ class Case:
 
 
 @pytest.fixture
-def case(tmp_path: Path) -> Case:
-    return Case(tmp_path)
+def served(tmp_path: Path) -> ServedFiles:
+    return ServedFiles(tmp_path)
 
 
 def proof(zip_h1: str = "h1:right", mod_h1: str = "h1:right") -> Any:
     return SimpleNamespace(zip_h1=zip_h1, mod_h1=mod_h1)
 
 
-def test_verified_file_is_served_with_or_without_its_hash(case: Case) -> None:
-    case.add_stored(FileKind.ZIP, b"zip", proven=True)
-    assert case.open() == case.open(sha256=SHA) == b"zip"
-    assert case.open(sha256=OTHER_SHA) is None
+def test_verified_file_is_served_with_or_without_its_hash(served: ServedFiles) -> None:
+    served.add_stored(FileKind.ZIP, b"zip", proven=True)
+    assert served.open() == served.open(sha256=SHA) == b"zip"
+    assert served.open(sha256=OTHER_SHA) is None
 
 
-def test_unverified_file_is_not_served(case: Case) -> None:
-    case.add_stored(FileKind.ZIP, b"zip", proven=False)
-    assert case.open() is None
+def test_unverified_file_is_not_served(served: ServedFiles) -> None:
+    served.add_stored(FileKind.ZIP, b"zip", proven=False)
+    assert served.open() is None
 
 
-def test_uncommitted_file_is_served_once_it_is_verified(case: Case) -> None:
-    case.add_uncommitted(FileKind.ZIP, b"zip", proven=False)
-    assert case.open() is None
-    case.proof = proof(zip_h1="h1:another")
-    assert case.open() is None
-    case.proof = proof()
-    assert case.open() == case.open(sha256=SHA) == b"zip"
-    assert case.open(sha256=OTHER_SHA) is None
-    case.proof = None
-    case.add_uncommitted(FileKind.ZIP, b"zip", proven=True)
-    assert case.open() == b"zip"
+def test_uncommitted_file_is_served_once_it_is_verified(served: ServedFiles) -> None:
+    served.add_uncommitted(FileKind.ZIP, b"zip", proven=False)
+    assert served.open() is None
+    served.proof = proof(zip_h1="h1:another")
+    assert served.open() is None
+    served.proof = proof()
+    assert served.open() == served.open(sha256=SHA) == b"zip"
+    assert served.open(sha256=OTHER_SHA) is None
+    served.proof = None
+    served.add_uncommitted(FileKind.ZIP, b"zip", proven=True)
+    assert served.open() == b"zip"
 
 
-def test_private_module_is_never_served(case: Case) -> None:
-    case.add_stored(FileKind.ZIP, b"zip", proven=True, module=SECRET)
-    case.add_uncommitted(FileKind.ZIP, b"zip", proven=True, module=SECRET)
-    assert case.open(module=SECRET) is None
+def test_private_module_is_never_served(served: ServedFiles) -> None:
+    served.add_stored(FileKind.ZIP, b"zip", proven=True, module=SECRET)
+    served.add_uncommitted(FileKind.ZIP, b"zip", proven=True, module=SECRET)
+    assert served.open(module=SECRET) is None
 
 
-def test_unreadable_copy_is_skipped(case: Case) -> None:
-    case.add_stored(FileKind.ZIP, b"zip", proven=True)
-    case.add_stored(FileKind.ZIP, b"zip too", proven=True)
-    peer_files = case.peer_files
+def test_unreadable_copy_is_skipped(served: ServedFiles) -> None:
+    served.add_stored(FileKind.ZIP, b"zip", proven=True)
+    served.add_stored(FileKind.ZIP, b"zip too", proven=True)
+    peer_files = served.peer_files
 
     def fail_first(stored: StoredFile) -> int:
-        if stored is case.stored[0]:
+        if stored is served.stored[0]:
             raise StoreError("it changed")
         return os.open(stored.path, os.O_RDONLY)
 
@@ -144,35 +144,36 @@ def test_unreadable_copy_is_skipped(case: Case) -> None:
         assert file.read(0, file.size) == b"zip too"
 
 
-def test_info_is_reduced_to_version_and_time_and_needs_a_verified_mod(case: Case) -> None:
-    case.add_stored(FileKind.INFO, INFO_BODY, proven=False)
-    assert case.metadata(INFO) is None
-    case.add_stored(FileKind.MOD, b"module m\n", proven=True)
+def test_info_is_reduced_to_version_and_time_and_needs_a_verified_mod(served: ServedFiles) -> None:
+    served.add_stored(FileKind.INFO, INFO_BODY, proven=False)
+    assert served.metadata(INFO) is None
+    served.add_stored(FileKind.MOD, b"module m\n", proven=True)
     info = b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}'
-    assert case.metadata(INFO) == case.metadata(MOD) == MetadataFiles(info, b"module m\n")
+    assert served.metadata(INFO) == served.metadata(MOD) == MetadataFiles(info, b"module m\n")
 
 
-def test_info_is_also_served_if_the_record_is_cached(case: Case) -> None:
-    case.add_uncommitted(FileKind.INFO, INFO_BODY, proven=False)
-    case.proof = proof()
-    assert case.metadata(INFO) == MetadataFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
-    assert case.metadata(MOD) is None
+def test_info_is_also_served_if_the_record_is_cached(served: ServedFiles) -> None:
+    served.add_uncommitted(FileKind.INFO, INFO_BODY, proven=False)
+    served.proof = proof()
+    assert served.metadata(INFO) == MetadataFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
+    assert served.metadata(MOD) is None
 
 
-def test_malformed_info_is_omitted(case: Case) -> None:
-    case.add_stored(FileKind.INFO, b"<!DOCTYPE html>", proven=False)
-    case.add_stored(FileKind.MOD, b"module m\n", proven=True)
-    assert case.metadata(MOD) == MetadataFiles(None, b"module m\n")
+def test_malformed_info_is_omitted(served: ServedFiles) -> None:
+    served.add_stored(FileKind.INFO, b"<!DOCTYPE html>", proven=False)
+    served.add_stored(FileKind.MOD, b"module m\n", proven=True)
+    assert served.metadata(MOD) == MetadataFiles(None, b"module m\n")
 
 
-def test_mod_too_large_for_a_metadata_reply_is_omitted(case: Case) -> None:
-    case.add_stored(FileKind.MOD, b"module m\n" + bytes(MAX_METADATA), proven=True)
-    assert case.metadata(MOD) is None
-    assert len(case.open(FileKind.MOD)) > MAX_METADATA  # It can still be downloaded as a file.
+def test_mod_too_large_for_a_metadata_reply_is_omitted(served: ServedFiles) -> None:
+    served.add_stored(FileKind.MOD, b"module m\n" + bytes(MAX_METADATA), proven=True)
+    assert served.metadata(MOD) is None
+    assert len(served.open(FileKind.MOD)) > MAX_METADATA  # It can still be downloaded as a file.
 
 
 async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> None:
-    case, lookup_started = Case(tmp_path), trio.Event()
+    served = ServedFiles(tmp_path)
+    lookup_started = trio.Event()
 
     class Lookup:
         async def wait(self) -> None:
@@ -184,22 +185,25 @@ async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> 
 
     async def fetch(key: FileKey) -> None:
         await lookup_started.wait()
-        case.proof = SimpleNamespace(mod_h1="h1:right")
-        case.add_uncommitted(key.kind, b"module example.com/widget\n", proven=True)
+        served.proof = SimpleNamespace(mod_h1="h1:right")
+        served.add_uncommitted(key.kind, b"module example.com/widget\n", proven=True)
 
-    case.start, case.fetch = start, fetch
+    served.start = start
+    served.fetch = fetch
     with trio.fail_after(5):
-        metadata = await case.peer_files.fetch_metadata(GetMetadata(WIDGET.path, WIDGET.version, MOD, False, 0, 0))
+        metadata = await served.peer_files.fetch_metadata(GetMetadata(WIDGET.path, WIDGET.version, MOD, False, 0, 0))
     assert metadata is not None
     assert metadata.files.mod == b"module example.com/widget\n"
 
 
 @pytest.mark.parametrize("is_recorded", [True, False])
-async def test_changed_file_is_verified_again_only_if_its_record_is_cached(case: Case, *, is_recorded: bool) -> None:
+async def test_changed_file_is_verified_again_only_if_its_record_is_cached(
+    served: ServedFiles, *, is_recorded: bool
+) -> None:
     """The record may have been lost with part of the data directory. A peer's request must not cause a lookup."""
-    case.add_stored(FileKind.MOD, b"module m\n", proven=True)
-    case.proof = proof() if is_recorded else None
-    peer_files, requests = case.peer_files, []
+    served.add_stored(FileKind.MOD, b"module m\n", proven=True)
+    served.proof = proof() if is_recorded else None
+    peer_files, requests = served.peer_files, []
 
     async def get(key: FileKey, *, cached_only: bool) -> None:
         await trio.lowlevel.checkpoint()
