@@ -19,13 +19,12 @@ from p2pmods.base.errors import StoreError
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.disks import patch_target
-from tests.store.crashing import STEPS
+from tests.store.crashing import ERRORS, FAULTY_CALL, IDLE_CALLS, STEPS
 from tests.store.samples import content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-MAX_INJECTIONS = 5  # approximate number of calls per system call to inject a fault into, each in its own process
 REPOSITORY = Path(__file__).parents[2]
 
 
@@ -63,12 +62,12 @@ def check_old_or_new(data: Path) -> bool:
         store.close()
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="kills forked processes")
-def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path, tmp_path: Path) -> None:
-    results = tmp_path / "results"
+def break_commits(template: Path, mode: str, *wrapper: str) -> tuple[dict[str, bool], str]:
+    """Run `crashing.py` and check every store that it leaves. Return whether each has the zip, and the output."""
+    results = template.with_name("results")
     results.mkdir()
     done = subprocess.run(
-        [sys.executable, "-m", "tests.store.crashing", "everywhere", str(template), str(results)],
+        [*wrapper, sys.executable, "-B", "-m", "tests.store.crashing", mode, str(template), str(results)],
         cwd=REPOSITORY,
         capture_output=True,
         text=True,
@@ -76,9 +75,13 @@ def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    outcomes = {path.name: check_old_or_new(path) for path in results.iterdir()}
-    assert len(outcomes) > 30, done.stdout
-    assert set(outcomes.values()) == {True, False}
+    return {path.name: check_old_or_new(path) for path in results.iterdir()}, done.stdout
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="kills forked processes")
+def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path) -> None:
+    outcomes, _ = break_commits(template, "steps")
+    assert len(outcomes) > 30
     assert not outcomes["replace-1-before"]
     assert outcomes["replace-1-after"]
 
@@ -86,65 +89,32 @@ def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path
 # Faults injected into system calls with strace, including SQLite's calls
 
 
-def strace(data: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        ["strace", "-f", *options, sys.executable, "-m", "tests.store.crashing", "commit", str(data)],
-        cwd=REPOSITORY,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
+def strace(faults: dict[str, str]) -> list[str]:
+    """Return the start of a command line that injects a fault into each of these system calls."""
+    command = ["strace", "-f", "-o", os.devnull, f"--trace={','.join(faults)}"]
+    command += [f"--inject={call}:{fault}:when={FAULTY_CALL}" for call, fault in faults.items()]
+    if shutil.which("strace") is None:
+        pytest.skip("strace is missing")
+    trial = subprocess.run([*command, "true"], capture_output=True, text=True, check=False)
+    if trial.returncode != 0:
+        pytest.skip(f"strace does not work here: {trial.stderr[:200]}")
+    return command
 
 
-def occurrences(template: Path, tmp_path: Path, names: tuple[str, ...]) -> dict[str, range]:
-    """Return, for each system call, a sample of the call numbers that fall within the commit.
-
-    Calls are counted from the start of the process.
-    """
-    data, log = tmp_path / "counting", tmp_path / "strace.log"
-    shutil.copytree(template, data)
-    done = strace(data, "-o", str(log), "-e", f"trace=getppid,{','.join(names)}")
-    if done.returncode != 0:
-        pytest.skip(f"strace does not work here: {done.stderr[:200]}")
-    calls = re.findall(r"^(?:\d+ +)?(\w+)\(", log.read_text(), re.MULTILINE)
-    first = calls.index("getppid")
-    last = len(calls) - calls[::-1].index("getppid")
-    found = {}
-    for name in names:
-        inside = range(calls[:first].count(name) + 1, calls[:last].count(name) + 1)
-        found[name] = inside[:: max(1, len(inside) // MAX_INJECTIONS)]
-    return found
+def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path) -> None:
+    outcomes, _ = break_commits(template, "kills", *strace(dict.fromkeys(IDLE_CALLS, "signal=KILL")))
+    assert not outcomes["fsync-1"]
+    assert {"rename-1", "pwrite64-1"} <= set(outcomes)
+    assert any(outcomes.values())
 
 
-needs_strace = pytest.mark.skipif(shutil.which("strace") is None, reason="strace is missing")
-
-
-@needs_strace
-def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path, tmp_path: Path) -> None:
-    names = ("fsync", "fdatasync", "rename", "pwrite64")
-    killed = 0
-    for name, counts in occurrences(template, tmp_path, names).items():
-        for count in counts:
-            data = tmp_path / f"{name}-{count}"
-            shutil.copytree(template, data)
-            strace(data, "-o", os.devnull, "-e", f"inject={name}:signal=KILL:when={count}")
-            check_old_or_new(data)
-            killed += 1
-    assert killed >= 5
-
-
-@needs_strace
-@pytest.mark.parametrize("name", ["pwrite64", "fsync", "rename"])
-def test_disk_error_in_any_system_call_is_reported_clearly(template: Path, tmp_path: Path, name: str) -> None:
-    for count in occurrences(template, tmp_path, (name,))[name]:
-        error, message = ("EIO", "I/O error") if name == "fsync" else ("ENOSPC", "full")
-        data = tmp_path / f"{name}-{count}"
-        shutil.copytree(template, data)
-        done = strace(data, "-o", os.devnull, "-e", f"inject={name}:error={error}:when={count}")
-        assert done.returncode == 0, done.stderr
-        assert done.stdout == "committed\n" or message in done.stdout
-        check_old_or_new(data)
+def test_disk_error_in_any_system_call_is_reported_clearly(template: Path) -> None:
+    faults = {call: f"error={name}" for call, name in ERRORS.items()}
+    outcomes, output = break_commits(template, "errors", *strace(faults))
+    reports = dict(re.findall(r"^(\w+-\d+) (.*)$", output, re.MULTILINE))
+    assert {f"{call}-1" for call in ERRORS} <= set(reports) == set(outcomes)
+    for name, report in reports.items():
+        assert report == "committed" or ("I/O error" if name.startswith("fsync") else "full") in report, name
 
 
 # Faults injected without strace, which works on every operating system
@@ -204,8 +174,7 @@ async def test_a_failing_step_is_a_clear_error_and_leaves_nothing_behind(
     assert failures > 0 or step in ("fstat", "lstat", "mkdir")
 
 
-@pytest.mark.parametrize("how", ["short", "interrupted"])
-def test_short_writes_are_continued(store: Store, monkeypatch: pytest.MonkeyPatch, how: str) -> None:
+def test_short_writes_are_continued(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, data: real(descriptor, bytes(data)[:7]))
     stored = put(store, key("zip"))
