@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
@@ -67,20 +68,17 @@ class ForkableLog:
     def add_text(self, module: ModuleVersion, text: bytes) -> int:
         """Like `add`, but with exactly this record text, which may be malformed."""
         name = lookup_path(module)
-        if name not in self._ids:
-            self._ids[name] = self.size
-            self._append(text)
+        self._append(name, text)
         return self._ids[name]
 
     def grow(self, count: int) -> list[ModuleVersion]:
         """Append `count` records for made-up modules, and return those modules. In a fork, they get different
         hashes.
         """
-        modules = [ModuleVersion("example.com/filler", f"v0.{self.size + i}.0") for i in range(count)]
-        for module in modules:
-            text = f"{module} {self._forks}"
-            self.add(module, _fake_h1(f"{text} zip"), _fake_h1(f"{text} mod"))
-        return modules
+        fillers = [_filler(number, self._forks) for number in range(self.size, self.size + count)]
+        for module, text in fillers:
+            self._append(str(module), text)  # The name needs no escaping.
+        return [module for module, _ in fillers]
 
     def tree(self, size: int | None = None) -> Tree:
         """Return the tree of the first `size` records, or of all records by default."""
@@ -89,7 +87,8 @@ class ForkableLog:
         for level, hashes in enumerate(self._levels):
             if size >> level & 1:
                 end -= 1 << level
-                subtree = bytes(hashes[(end >> level) * HASH_SIZE :][:HASH_SIZE])
+                start = (end >> level) * HASH_SIZE
+                subtree = bytes(hashes[start : start + HASH_SIZE])
                 root = node_hash(subtree, root) if root else subtree
         return Tree(size, root or EMPTY_ROOT)
 
@@ -172,8 +171,10 @@ class ForkableLog:
         self._visible_size = None
         self._signing = self._signer
 
-    def _append(self, text: bytes) -> None:
-        number = len(self._texts)
+    def _append(self, name: str, text: bytes) -> None:
+        if name in self._ids:
+            return
+        number = self._ids[name] = len(self._texts)
         self._texts.append(text)
         new = hashlib.sha256(b"\x00" + text).digest()
         for level in range(64):
@@ -211,6 +212,15 @@ class ForkableLog:
             start = tile.index * 256
             return _FOUND, b"".join(text + b"\n" for text in self._texts[start : start + tile.width])
         return _FOUND, self.tile(tile)
+
+
+@lru_cache(4096)
+def _filler(number: int, forks: int) -> tuple[ModuleVersion, bytes]:
+    """Return a made-up module and the text of its record."""
+    module = ModuleVersion("example.com/filler", f"v0.{number}.0")
+    name = f"{module.path} {module.version}"
+    zip_h1, mod_h1 = (_fake_h1(f"{module} {forks} {kind}") for kind in ("zip", "mod"))
+    return module, f"{name} {zip_h1}\n{name}/go.mod {mod_h1}\n".encode()
 
 
 def _fake_h1(text: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -127,7 +128,7 @@ class GoClient:
                 break
         else:
             raise BuildFails("note has no verifiable signatures")
-        Ed25519PublicKey.from_public_bytes(base64.b64decode(key)[1:]).verify(raw[4:], text + b"\n")
+        _verify(key, raw[4:], text + b"\n")
         _, size, root64 = text.decode().split("\n")[:3]
         return int(size), base64.b64decode(root64)
 
@@ -154,7 +155,7 @@ class GoClient:
             if tile in edge:
                 continue
             above = data[_parent(tile, size)]
-            if root(_split(data[tile])) != _split(above)[tile[1] % 256]:
+            if _root_of_row(data[tile]) != above[32 * (tile[1] % 256) :][:32]:
                 raise BuildFails("downloaded inconsistent tile")
         self.cache.update((tile_name(tile), data[tile]) for tile in order)
         return [_hash_in(data[_tile_of(coordinate, size)], coordinate) for coordinate in wanted]
@@ -201,11 +202,17 @@ def _wide(level: int, index: int, size: int) -> TileName:
     return level, index, min(256, (size >> 8 * level) - 256 * index)
 
 
-def _split(data: bytes) -> list[bytes]:
-    return [data[i : i + 32] for i in range(0, len(data), 32)]
+@lru_cache(256)
+def _verify(key: str, signature: bytes, text: bytes) -> None:
+    Ed25519PublicKey.from_public_bytes(base64.b64decode(key)[1:]).verify(signature, text)
+
+
+@lru_cache(256)
+def _root_of_row(hashes: bytes) -> bytes:
+    return root([hashes[i : i + 32] for i in range(0, len(hashes), 32)])
 
 
 def _hash_in(data: bytes, coordinate: Coordinate) -> bytes:
     level, index = coordinate
     start = (index << level % 8) & 255
-    return root(_split(data)[start : start + (1 << level % 8)])
+    return _root_of_row(data[32 * start : 32 * (start + (1 << level % 8))])

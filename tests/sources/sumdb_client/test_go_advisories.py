@@ -12,6 +12,7 @@ from p2pmods.go.sumdb.tiles import Tile
 from p2pmods.go.sumdb.tlog import HASH_SIZE, format_tree, subtree_hash
 from p2pmods.proxy.ingest.prover import expected_hash_for
 from p2pmods.testing.sumdb import ForkableLog
+from tests.go.sumdb.long_log import long_log
 from tests.sources.sumdb_client.world import H1, TOML, LogSource, open_node
 
 SIGNER = make_signer("sum.example.org", b"\7" * 32)
@@ -38,10 +39,9 @@ async def test_a_valid_record_of_another_module_verifies_nothing(log, source, da
 @pytest.mark.parametrize(("size", "levels"), [(607, 1), (65_536 + 7, 2)])
 async def test_every_full_tile_is_checked_against_its_parent(data, size, levels):
     """golang/go#80744: `go` skipped this check for the first full tiles if the tree's subtrees shared a tile."""
-    log = ForkableLog()
-    log.add(TOML, H1, H1)
-    log.grow(size - 1)
-    record = Record(0, TAMPERED_LINE)
+    log = long_log().fork(size)
+    first = ModuleVersion("example.com/filler", "v0.0.0")
+    record = Record(0, f"{first.path} {first.version} {TAMPERED_H1}\n".encode())
     log.replace("lookup/", format_lookup(record, log.head()))
     tiles, child = [Tile(level, 0, 256) for level in range(levels)], record.leaf
     for tile in tiles:  # The record and these tiles agree with each other, but not with the signed root.
@@ -50,8 +50,8 @@ async def test_every_full_tile_is_checked_against_its_parent(data, size, levels)
         child = subtree_hash(hashes)
     async with open_node(data, LogSource(log)) as node:
         with pytest.raises(SumdbError, match=f"{tiles[-1].path} does not match"):
-            await node.lookup(TOML)
-        assert node.cached_proof(TOML) is None
+            await node.lookup(first)
+        assert node.cached_proof(first) is None
         for tile in tiles:
             with pytest.raises(P2pmodsError):
                 await node.tile(tile.path)

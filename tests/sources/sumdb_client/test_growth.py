@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.testing.sumdb import ForkableLog
+from tests.go.sumdb.long_log import long_log
 from tests.go.sumdb.reference import BuildFails, GoClient
 from tests.sources.sumdb_client.world import LogSource, file_client, go_client, install_client, open_node
 
@@ -34,13 +35,16 @@ CLIENTS = 3  # Client 0 is the one whose GOPATH the node reads.
 
 @cache
 def base(size: int) -> ForkableLog:
+    """Return a log that all tests in a process share. They must fork it before they modify it."""
+    if size > 10_000:
+        return long_log().fork(size)
     log = ForkableLog(seed="growth")
     log.grow(size)
     return log
 
 
 @dataclass
-class Scenario:
+class NodeHistory:
     """One node, a log and some users. Each method in STEPS is an event that can happen to them."""
 
     directory: Path
@@ -125,18 +129,18 @@ class Scenario:
 STEPS = ("grow", "prove", "look_up", "look_up", "look_up_elsewhere", "clean_module_cache", "new_process", "restart")
 
 
-async def play(scenario: Scenario, steps: list[tuple[str, int]]) -> None:
+async def play(history: NodeHistory, steps: list[tuple[str, int]]) -> None:
     at = 0
     while at < len(steps):
-        async with scenario.open() as node:
-            scenario.connect(node)
+        async with history.open() as node:
+            history.connect(node)
             while at < len(steps) and steps[at][0] != "restart":
-                await getattr(scenario, steps[at][0])(node, steps[at][1])
+                await getattr(history, steps[at][0])(node, steps[at][1])
                 at += 1
         at += 1
-    async with scenario.open() as node:
-        scenario.connect(node)
-        await scenario.check_all(node)
+    async with history.open() as node:
+        history.connect(node)
+        await history.check_all(node)
 
 
 @given(
@@ -148,8 +152,8 @@ def test_no_history_breaks_a_client(size: int, steps: list[tuple[str, int]]) -> 
     directory = Path(tempfile.mkdtemp())
     try:
         log = base(size).fork()
-        scenario = Scenario(directory, log, log.grow(3))
-        trio.run(play, scenario, steps)
+        history = NodeHistory(directory, log, log.grow(3))
+        trio.run(play, history, steps)
     finally:
         shutil.rmtree(directory)
 
@@ -157,13 +161,13 @@ def test_no_history_breaks_a_client(size: int, steps: list[tuple[str, int]]) -> 
 @pytest.mark.parametrize(("size", "growth"), [(300, 1), (300, 255), (300, 256), (300, 257), (65_400, 70)])
 async def test_each_client_of_a_growing_log_keeps_working_offline(tmp_path: Path, size: int, growth: int) -> None:
     log = base(size).fork()
-    scenario = Scenario(tmp_path, log, log.grow(3))
-    async with scenario.open() as node:
-        scenario.connect(node)
+    history = NodeHistory(tmp_path, log, log.grow(3))
+    async with history.open() as node:
+        history.connect(node)
         for number in range(CLIENTS):
-            await scenario.look_up(node, number)
-            scenario.modules += log.grow(growth)[-1:]
-            await scenario.prove(node, len(scenario.modules) - 1)
-    async with scenario.open() as node:
-        scenario.connect(node)
-        await scenario.check_all(node)
+            await history.look_up(node, number)
+            history.modules += log.grow(growth)[-1:]
+            await history.prove(node, len(history.modules) - 1)
+    async with history.open() as node:
+        history.connect(node)
+        await history.check_all(node)

@@ -52,7 +52,7 @@ class Machine:
 
 
 @dataclass
-class Scenario:
+class MeshHistory:
     """Three machines that are each other's peers, and one log. Each method in STEPS is an event that can happen."""
 
     directory: Path
@@ -212,19 +212,19 @@ STEPS = (
 Step = tuple[str, str, int]
 
 
-async def play(scenario: Scenario, steps: list[Step]) -> None:
+async def play(history: MeshHistory, steps: list[Step]) -> None:
     at = 0
     while at < len(steps):
         async with AsyncExitStack() as stack:
-            await scenario.open(stack)
+            await history.open(stack)
             while at < len(steps) and steps[at][0] != "restart":
                 step, name, number = steps[at]
-                await getattr(scenario, step)(name, number)
+                await getattr(history, step)(name, number)
                 at += 1
         at += 1
     async with AsyncExitStack() as stack:
-        await scenario.open(stack)
-        await scenario.check_all()
+        await history.open(stack)
+        await history.check_all()
 
 
 @given(
@@ -236,7 +236,7 @@ def test_no_history_of_a_mesh_breaks_a_client(size: int, steps: list[Step]) -> N
     directory = Path(tempfile.mkdtemp())
     try:
         log = base(size).fork()
-        trio.run(play, Scenario(directory, log, log.grow(3)), steps)
+        trio.run(play, MeshHistory(directory, log, log.grow(3)), steps)
     finally:
         shutil.rmtree(directory)
 
@@ -247,21 +247,21 @@ async def test_nodes_that_exchanged_heads_online_share_all_records_offline(
     tmp_path: Path, size: int, growth: int
 ) -> None:
     log = base(size).fork()
-    scenario = Scenario(tmp_path, log, log.grow(1))
+    history = MeshHistory(tmp_path, log, log.grow(1))
     async with AsyncExitStack() as stack:
-        await scenario.open(stack)
+        await history.open(stack)
         for number, name in enumerate(NAMES):
-            await scenario.prove(name, number)
-            await scenario.look_up(name, CLIENTS * number)
-            scenario.modules += log.grow(growth)[-1:]
+            await history.prove(name, number)
+            await history.look_up(name, CLIENTS * number)
+            history.modules += log.grow(growth)[-1:]
         for name in NAMES:
             for number in range(len(NAMES)):
-                await scenario.check_peer_head(name, number)
-        for machine in scenario.machines.values():
+                await history.check_peer_head(name, number)
+        for machine in history.machines.values():
             machine.source.online = False
         for number, name in enumerate(NAMES):
             for module in range(len(NAMES)):
-                await scenario.prove(name, module)
-                assert scenario.pick(module) in scenario.machines[name].cached, (name, module)
-                await scenario.look_up(name, CLIENTS * module + number % CLIENTS)
-        await scenario.check_all()
+                await history.prove(name, module)
+                assert history.pick(module) in history.machines[name].cached, (name, module)
+                await history.look_up(name, CLIENTS * module + number % CLIENTS)
+        await history.check_all()
