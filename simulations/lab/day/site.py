@@ -9,6 +9,7 @@ import select
 import shutil
 import struct
 import subprocess
+import sys
 import threading
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -84,7 +85,7 @@ def copy_checkout(checkout: Path, directory: Path, sumdb_key: str) -> Path:
     """Return a copy of the p2pmods in `checkout` whose built-in key of sum.golang.org is `sumdb_key`."""
     package = shutil.copytree(checkout / "p2pmods", directory / "p2pmods")
     (package / STAMP_FILE).write_text(find_version(checkout / "p2pmods"))
-    _replace_key(package / "gomod/gosumdb.py", sumdb_key)
+    _replace_key(next(package.glob("**/gomod/gosumdb.py")), sumdb_key)  # Older checkouts have another layout.
     return directory
 
 
@@ -165,9 +166,9 @@ def open_site(base: Path, catalog: Catalog, programs: Programs) -> Iterator[Site
     """Start the servers and create the machines. Every process on the machines is killed afterward."""
     if look_path("nft", os.environ) is None:
         raise BenchFailed("cannot find the `nft` command")
-    # Python would otherwise compile the copies of p2pmods at every start, if the user has turned bytecode files off.
-    bytecode = {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(base.with_name("bytecode"))}
-    environ = base_environ(programs.go) | bytecode
+    environ = base_environ(programs.go)
+    if sys.dont_write_bytecode:  # Python would compile the copies of p2pmods at every start.
+        environ |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(base.with_name("bytecode"))}
     names = (*MEMBERS, "ci", "contributor")
     with (
         open_lab(len(names), uplink_mbit=_UPLINK_MBIT) as lab,
