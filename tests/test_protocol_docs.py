@@ -5,6 +5,8 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import re
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple, get_args, get_origin
 
@@ -35,6 +37,7 @@ def examples() -> list[Example]:
     ]
 
 
+@cache
 def messages() -> dict[str, type]:
     """Return the product's message classes by name, without those that tests and benchmarks define."""
     for module in pkgutil.walk_packages(p2pmods.__path__, "p2pmods."):
@@ -44,24 +47,29 @@ def messages() -> dict[str, type]:
 
 
 EXAMPLES = examples()
-MESSAGES = messages()
 
 
-@pytest.mark.parametrize("example", [e for e in EXAMPLES if e.language == "hex"], ids=lambda e: e.name)
-def test_documented_message_round_trips(example: Example) -> None:
-    message = decode(example.data)
-    assert type(message) is MESSAGES[example.name]
-    assert encode(message) == example.data
+def test_documented_messages_round_trip() -> None:
+    classes = messages()
+    failures = []
+    for _, name, data in (example for example in EXAMPLES if example.language == "hex"):
+        try:
+            message = decode(data)
+            assert type(message) is classes.get(name)
+            assert encode(message) == data
+        except (AssertionError, MalformedData) as error:
+            failures.append((name, error))
+    assert failures == []
 
 
-@pytest.mark.parametrize("name", sorted(MESSAGES))
-def test_every_message_has_an_example(name: str) -> None:
-    assert name in {example.name for example in EXAMPLES if example.language == "hex"}
+def test_every_message_has_an_example() -> None:
+    assert set(messages()) - {example.name for example in EXAMPLES if example.language == "hex"} == set()
 
 
 def test_every_message_has_a_row_with_its_number() -> None:
     rows = [(int(number), name) for page in PAGES for number, name in ROW.findall(page.read_text("utf-8"))]
-    defined = [(number, cls.__name__) for number, cls in registered().items() if cls.__name__ in MESSAGES]
+    names = messages()
+    defined = [(number, cls.__name__) for number, cls in registered().items() if cls.__name__ in names]
     assert sorted(rows) == sorted(defined)
 
 
@@ -99,18 +107,26 @@ OUT_OF_BOUNDS = {
 }
 
 
-@pytest.mark.parametrize(
-    "cls", sorted(nested_parts(NodeRecord).union(*map(nested_parts, MESSAGES.values())), key=lambda cls: cls.__name__)
-)
-def test_every_message_field_has_a_bound(cls: type) -> None:
-    # An entry's payload can be larger than a message, because a document is sent as a body.
-    for field in (field for field in attrs.fields(cls) if (cls.__name__, field.name) != ("Entry", "payload")):
-        for value in (value for kind in field_types(field) for value in OUT_OF_BOUNDS.get(kind, [])):
-            with pytest.raises((ValueError, MalformedData)):
+def has_bound(field: attrs.Attribute) -> bool:
+    for value in (value for kind in field_types(field) for value in OUT_OF_BOUNDS.get(kind, [])):
+        with suppress(ValueError, MalformedData):
+            if field.validator is not None:
                 field.validator(None, field, value)
+            return False
+    return True
+
+
+def test_every_message_field_has_a_bound() -> None:
+    classes = nested_parts(NodeRecord).union(*map(nested_parts, messages().values()))
+    unbounded = {
+        f"{cls.__name__}.{field.name}" for cls in classes for field in attrs.fields(cls) if not has_bound(field)
+    }
+    # An entry's payload can be larger than a message, because a document is sent as a body.
+    assert unbounded - {"Entry.payload"} == set()
 
 
 def test_message_names_are_unique() -> None:
     """The documentation identifies messages by their class name alone."""
-    names = [cls.__name__ for cls in registered().values() if cls.__module__.startswith("p2pmods.")]
-    assert len(names) == len(set(names))
+    by_name = messages()
+    defined = [cls for cls in registered().values() if cls.__module__.startswith("p2pmods.")]
+    assert [cls for cls in defined if by_name[cls.__name__] is not cls] == []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -62,12 +63,15 @@ def test_verifier_accepts_its_signers_note() -> None:
     assert open_head(NOTE, SIGNER.verifier).tree == TREE
 
 
-@pytest.mark.parametrize("bit", range(0, len(NOTE) * 8, 7))
-def test_any_flipped_bit_is_rejected(bit: int) -> None:
-    changed = bytearray(NOTE)
-    changed[bit // 8] ^= 1 << bit % 8
-    with pytest.raises(MalformedData):
-        open_head(bytes(changed), SIGNER.verifier)
+def test_any_flipped_bit_is_rejected() -> None:
+    accepted = []
+    for bit in range(0, len(NOTE) * 8, 7):
+        changed = bytearray(NOTE)
+        changed[bit // 8] ^= 1 << bit % 8
+        with suppress(MalformedData):
+            open_head(bytes(changed), SIGNER.verifier)
+            accepted.append(bit)
+    assert accepted == []
 
 
 @pytest.mark.parametrize(
