@@ -187,23 +187,36 @@ def test_last_few_nodes_leave_crowd_mode():
     assert not any(cluster.node(name).roles.view.is_crowded for name in staying)
 
 
-def trace(seed):
-    return Run(replace(SMALL, nodes=25, duration=100), seed).play().trace
+def trace(seed, nodes=25):
+    return Run(replace(SMALL, nodes=nodes, duration=100), seed).play().trace
 
 
 def test_same_seed_gives_the_same_trace_under_another_hash_seed():
     program = f"from {__name__} import trace; print(trace(1))"
     environ = os.environ | {"PYTHONHASHSEED": "1"}
     replay = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=environ, text=True, timeout=300)
-    assert trace(1) == replay.strip() != trace(2)
+    assert trace(1) == replay.strip()
 
 
+@pytest.fixture
+def few_files(monkeypatch):
+    """Give each newcomer one file. Advertising hundreds takes most of the time of a small run."""
+    monkeypatch.setattr("simulations.scale.run.FILES_PER_NEWCOMER", 1)
+
+
+@pytest.mark.usefixtures("few_files")
+def test_another_seed_gives_another_trace():
+    assert trace(1, nodes=4) != trace(2, nodes=4)
+
+
+@pytest.mark.usefixtures("few_files")
 def test_invariants_catch_a_forged_zip(monkeypatch):
     monkeypatch.setattr(Zips, "admitted", lambda self, key, _content, _provider: self.content(key, is_forged=True))
     with pytest.raises(InvariantViolation, match="serves a forged zip"):
         Run(replace(SMALL, nodes=4), 1).play()
 
 
+@pytest.mark.usefixtures("few_files")
 def test_invariants_catch_a_claim_that_never_ends(monkeypatch):
     monkeypatch.setattr(Claimant, "handle_timer", lambda *_, now: [])
     monkeypatch.setattr(Claimant, "next_timer", lambda _, now: float("inf"))
@@ -211,12 +224,14 @@ def test_invariants_catch_a_claim_that_never_ends(monkeypatch):
         Run(replace(SMALL, nodes=4), 1).play()
 
 
+@pytest.mark.usefixtures("few_files")
 def test_invariants_catch_a_table_over_its_limit(monkeypatch):
     monkeypatch.setattr("p2pmods.mesh.links.admission.LinkTable.has_capacity", lambda _: True)
     with pytest.raises(InvariantViolation, match="has 3 links, more than 2"):
         Run(replace(SMALL, nodes=4, limits=MeshLimits(links=LinkLimits(max_links=2))), 1).play()
 
 
+@pytest.mark.usefixtures("few_files")
 def test_invariants_catch_a_membership_that_does_not_converge():
     run = Run(replace(SMALL, nodes=4, split=(35, 199.999), builds_at=(20,)), 1)
     with pytest.raises(InvariantViolation, match="does not know the director"):
@@ -224,8 +239,8 @@ def test_invariants_catch_a_membership_that_does_not_converge():
 
 
 @pytest.fixture
-def tiny(monkeypatch):
-    monkeypatch.setitem(SCENARIOS, "tiny", replace(SMALL, nodes=12, runs=2))
+def tiny(monkeypatch, few_files):
+    monkeypatch.setitem(SCENARIOS, "tiny", replace(SMALL, nodes=12, duration=100, runs=2))
 
 
 @pytest.mark.usefixtures("tiny")
