@@ -20,7 +20,7 @@ from structlog.testing import capture_logs
 from p2pmods.base.httpd.certificate import CertificateError, ServerCertificate
 from p2pmods.base.httpd.message import FileBody, HttpExchange, Request, Response
 from p2pmods.base.httpd.parser import ServerLimits
-from tests.base.httpd.world import HOST, Client, World, hello, serving
+from tests.base.httpd.world import HOST, Client, RunningServer, hello, serving
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -53,14 +53,14 @@ def certificate(tmp_path: Path) -> ServerCertificate:
 
 
 @asynccontextmanager
-async def connected(world: World, context: ssl.SSLContext | None = None) -> AsyncIterator[Client]:
+async def connected(world: RunningServer, context: ssl.SSLContext | None = None) -> AsyncIterator[Client]:
     async with await trio.open_tcp_stream(*world.address) as tcp:
         stream = trio.SSLStream(tcp, context or client_context(), server_hostname="localhost")
         await stream.do_handshake()
         yield Client(cast("trio.SocketStream", stream))
 
 
-async def served_certificate(world: World) -> bytes:
+async def served_certificate(world: RunningServer) -> bytes:
     async with connected(world) as client:
         assert (await client.get("/")).status == 200
         return bytes(cast("Any", client.stream).getpeercert(binary_form=True))
@@ -151,7 +151,7 @@ async def test_clients_beyond_the_limit_wait_instead_of_failing(certificate):
         await release.wait()
         return await hello(request)
 
-    async def get(world: World) -> None:
+    async def get(world: RunningServer) -> None:
         served.append(await served_certificate(world))
 
     limits = ServerLimits(max_connections=2, accept_retry_delay=0.001)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -34,7 +34,7 @@ class Client:
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
-        self._buffer = b""
+        self._buffer = bytearray()
 
     async def send(self, data: bytes) -> None:
         await self.stream.send_all(data)
@@ -57,41 +57,39 @@ class Client:
 
     async def read_to_eof(self) -> bytes:
         """Return all remaining bytes up to the end of the connection."""
-        data, self._buffer = self._buffer, b""
-        try:
+        with suppress(trio.BrokenResourceError):
             while more := await self.stream.receive_some():
-                data += more
-        except trio.BrokenResourceError:
-            pass
-        return data
+                self._buffer += more
+        return await self._exactly(len(self._buffer))
 
     async def _chunks(self) -> bytes:
-        body = b""
+        body = bytearray()
         while size := int(await self._until(b"\r\n"), 16):
             body += (await self._exactly(size + 2))[:-2]
         await self._until(b"\r\n")
-        return body
+        return bytes(body)
 
     async def _until(self, end: bytes) -> bytes:
         while end not in self._buffer:
             await self._more()
         data, _, self._buffer = self._buffer.partition(end)
-        return data
+        return bytes(data)
 
     async def _exactly(self, size: int) -> bytes:
         while len(self._buffer) < size:
             await self._more()
-        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
         return data
 
     async def _more(self) -> None:
         data = await self.stream.receive_some()
         if not data:
-            raise EOFError(self._buffer)
+            raise EOFError(bytes(self._buffer))
         self._buffer += data
 
 
-class World:
+class RunningServer:
     """A running server and its address."""
 
     def __init__(self, server: Server, listener: socket.socket, errors: list[BaseException]) -> None:
@@ -122,14 +120,14 @@ class World:
 
 
 @asynccontextmanager
-async def serving(handler: Handler, limits: ServerLimits | None = None, **hooks: Any) -> AsyncIterator[World]:
+async def serving(handler: Handler, limits: ServerLimits | None = None, **hooks: Any) -> AsyncIterator[RunningServer]:
     """Run a server with this handler. A test that takes longer than 20 s fails."""
     (listener,) = await listen("127.0.0.1", 0)
     errors: list[BaseException] = []
     server = Server(
         handler, limits=limits or ServerLimits(), on_error=lambda _request, error: errors.append(error), **hooks
     )
-    world = World(server, listener, errors)
+    world = RunningServer(server, listener, errors)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
             await nursery.start(world.run)
