@@ -47,7 +47,7 @@ _IDLE_INTERVAL: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class UpgradeCase:
     """A link, the way to download that deltas are compared with, and the flags of `gomodserver`."""
 
     distance: Distance
@@ -56,11 +56,11 @@ class Case:
 
 
 CASES: Final = {
-    "slow": Case(SLOW, GO_ALONE),
-    "fast": Case(FAST, DELTAS_OFF),
-    "slow-no-ranges": Case(SLOW, DELTAS_OFF, ("-ignore-ranges",)),
-    "fast-no-ranges": Case(FAST, DELTAS_OFF, ("-ignore-ranges",)),
-    "redirect": Case(SLOW, GO_ALONE, ("-redirect",)),
+    "slow": UpgradeCase(SLOW, GO_ALONE),
+    "fast": UpgradeCase(FAST, DELTAS_OFF),
+    "slow-no-ranges": UpgradeCase(SLOW, DELTAS_OFF, ("-ignore-ranges",)),
+    "fast-no-ranges": UpgradeCase(FAST, DELTAS_OFF, ("-ignore-ranges",)),
+    "redirect": UpgradeCase(SLOW, GO_ALONE, ("-redirect",)),
 }
 MEMORY_CASE: Final = "memory"
 FETCHED_CASE: Final = "fetched"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from p2pmods.go.gomod.h1 import parse_go_sum
 from p2pmods.go.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed
-from simulations.lab.fault_scenario import open_scene
+from simulations.lab.fault_scenario import open_lan
 from simulations.lab.faults import LABELS, UNDISTURBED, Outcome
 from simulations.lab.flash_crowd import MAX_CPU_UTILIZATION
 from simulations.lab.netns import open_lab
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from simulations.lab.caddy_subsets import FaultProjects
-    from simulations.lab.fault_scenario import Scene, StormReport
+    from simulations.lab.fault_scenario import RunningLan, StormReport
     from simulations.lab.faults import Fault
     from simulations.lab.machines import Machine
     from simulations.lab.netns import Lab
@@ -87,7 +87,7 @@ class FaultRunner:
         count = self.count + len(fault.malicious_peers)
         with open_lab(count, uplink_mbit=self.uplink_mbit) as lab:
             machines = self.machines(lab, self.base / fault.name)
-            with open_scene(
+            with open_lan(
                 lab,
                 machines,
                 self.projects,
@@ -95,34 +95,34 @@ class FaultRunner:
                 notes,
                 quirks=fault.quirks,
                 malicious_peers=fault.malicious_peers,
-            ) as scene:
+            ) as lan:
                 if fault.wait_for_convergence:
-                    notes["met after"] = scene.wait_converged()
+                    notes["met after"] = lan.wait_converged()
                 if fault.warmed_up:
-                    notes["warming up"] = scene.storm(self.projects.other)
+                    notes["warming up"] = lan.storm(self.projects.other)
                 if fault.begin is not None:
-                    fault.begin(scene)
-                before = scene.sent()
-                scene.at_half = fault.at_half
-                storm = scene.storm(self.projects.project)
-                second = fault.again(scene) if fault.again is not None else None
+                    fault.begin(lan)
+                before = lan.sent()
+                lan.at_half = fault.at_half
+                storm = lan.storm(self.projects.project)
+                second = fault.again(lan) if fault.again is not None else None
                 return Outcome(
                     storm,
                     second,
-                    scene.sent().since(before).copies,
+                    lan.sent().since(before).copies,
                     undisturbed or storm,
                     notes.get("taken over after"),
-                    tuple(wrong_files(scene)),
+                    tuple(wrong_files(lan)),
                     self.uplink_mbit * 1e6 / 8,
                 )
 
 
-def wrong_files(scene: Scene) -> list[str]:
+def wrong_files(lan: RunningLan) -> list[str]:
     """Return the cached zips that match no upstream's, and the zips that `go` got with the wrong hash."""
-    material, wrong = scene.projects, []
+    material, wrong = lan.projects, []
     roots = (material.project.modules, material.rezipped)
     known: dict[str, set[str]] = {}
-    for machine in scene.machines:
+    for machine in lan.machines:
         store = machine.data / "modules"
         for file in store.rglob("*.zip"):
             name = str(file.relative_to(store))

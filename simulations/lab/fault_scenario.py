@@ -87,7 +87,7 @@ class StormReport:
 
 
 @dataclass
-class Scene:
+class RunningLan:
     """A running LAN, with the operations that a fault can perform on it.
 
     Machines are numbered from 0. "The large zip" is that of `projects.large`.
@@ -99,7 +99,7 @@ class Scene:
     upstreams: list[RunningUpstream]
     nodes: list[Child]
     notes: dict[str, Any]
-    at_half: Callable[[Scene], None] | None = None
+    at_half: Callable[[RunningLan], None] | None = None
     _killed: set[int] = field(default_factory=set)
     _due: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
 
@@ -232,7 +232,7 @@ class Scene:
 
 
 @contextmanager
-def open_scene(
+def open_lan(
     lab: Lab,
     machines: list[Machine],
     projects: FaultProjects,
@@ -241,7 +241,7 @@ def open_scene(
     *,
     quirks: Mapping[int, Quirk],
     malicious_peers: Sequence[str],
-) -> Iterator[Scene]:
+) -> Iterator[RunningLan]:
     """Start the upstreams, a malicious peer on each of the last machines, and nodes on all others.
 
     Observations made during the scenario are added to `notes`.
@@ -262,11 +262,11 @@ def open_scene(
         nodes = [stack.enter_context(node) for node in started]
         for node in nodes:
             node.read_line("ready ")
-        scene = Scene(lab, honest, projects, upstreams, nodes, notes)
+        lan = RunningLan(lab, honest, projects, upstreams, nodes, notes)
         time.sleep(SETTLE_DELAY)
         for machine, behavior in zip(machines[len(honest) :], malicious_peers, strict=True):
-            stack.enter_context(_start_malicious_peer(machine, behavior, scene)).read_line("ready")
-        yield scene
+            stack.enter_context(_start_malicious_peer(machine, behavior, lan)).read_line("ready")
+        yield lan
 
 
 def _settings(project: Project, quirk: Quirk | None) -> list[str]:
@@ -278,8 +278,8 @@ def _settings(project: Project, quirk: Quirk | None) -> list[str]:
     return settings
 
 
-def _start_malicious_peer(machine: Machine, behavior: str, scene: Scene) -> Child:
-    node_files = [json.loads((honest.data / "node.json").read_text()) for honest in scene.machines]
+def _start_malicious_peer(machine: Machine, behavior: str, lan: RunningLan) -> Child:
+    node_files = [json.loads((honest.data / "node.json").read_text()) for honest in lan.machines]
     others = [f"{node['node_id']}={node['peer']}" for node in node_files if node["peer"]]
     directory = str(machine.directory / "liar")
     return machine.start(

@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.fault_scenario import Quirk, Scene, StormReport
+from simulations.lab.fault_scenario import Quirk, RunningLan, StormReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -67,9 +67,9 @@ class Fault:
     rules: tuple[Rule, ...]
     quirks: Mapping[int, Quirk] = field(default_factory=dict)
     malicious_peers: tuple[str, ...] = ()
-    begin: Callable[[Scene], None] | None = None
-    at_half: Callable[[Scene], None] | None = None
-    again: Callable[[Scene], StormReport] | None = None
+    begin: Callable[[RunningLan], None] | None = None
+    at_half: Callable[[RunningLan], None] | None = None
+    again: Callable[[RunningLan], StormReport] | None = None
     warmed_up: bool = False
     wait_for_convergence: bool = True
 
@@ -135,20 +135,20 @@ def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
     return Rule(f"time ≤ {' '.join(filter(None, parts))} + refetched", check)
 
 
-def _cut_for_a_while(scene: Scene) -> None:
-    scene.lab.cut_uplink()
-    scene.later(OUTAGE_DURATION, scene.lab.restore_uplink)
+def _cut_for_a_while(lan: RunningLan) -> None:
+    lan.lab.cut_uplink()
+    lan.later(OUTAGE_DURATION, lan.lab.restore_uplink)
 
 
-def _restored(scene: Scene) -> StormReport:
-    scene.lab.restore_uplink()
+def _restored(lan: RunningLan) -> StormReport:
+    lan.lab.restore_uplink()
     time.sleep(RECOVERY_DELAY)
-    return scene.storm(scene.projects.project)
+    return lan.storm(lan.projects.project)
 
 
-def _after_reconverging(scene: Scene) -> StormReport:
-    scene.notes["met again after"] = scene.wait_converged()
-    return scene.storm(scene.projects.other)
+def _after_reconverging(lan: RunningLan) -> StormReport:
+    lan.notes["met again after"] = lan.wait_converged()
+    return lan.storm(lan.projects.other)
 
 
 UNDISTURBED: Final = Fault("undisturbed", (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY)))
@@ -156,28 +156,28 @@ FAULTS: Final = (
     Fault(
         "fetcher-killed",
         (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
-        at_half=lambda scene: scene.kill(scene.fetcher()),
+        at_half=lambda lan: lan.kill(lan.fetcher()),
     ),
     Fault(
         "fetcher-unplugged",
         (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
-        at_half=lambda scene: scene.unplug(scene.fetcher()),
+        at_half=lambda lan: lan.unplug(lan.fetcher()),
     ),
     Fault(
         "home-killed",
         (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(plus=1)),
-        at_half=lambda scene: scene.kill(scene.first_home()),
+        at_half=lambda lan: lan.kill(lan.first_home()),
     ),
     Fault(
         "home-unplugged",
         (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(plus=1)),
-        at_half=lambda scene: scene.unplug(scene.first_home()),
+        at_half=lambda lan: lan.unplug(lan.first_home()),
     ),
     Fault(
         "partition",
         (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), within(plus=1), ONE_COPY_AFTERWARD),
-        begin=Scene.separate_halves,
-        at_half=Scene.rejoin_halves,
+        begin=RunningLan.separate_halves,
+        at_half=RunningLan.rejoin_halves,
         again=_after_reconverging,
     ),
     Fault(
@@ -188,7 +188,7 @@ FAULTS: Final = (
     Fault(
         "uplink-lost",
         (FAILS_PROMPTLY, NO_CORRUPT_ZIPS, copies_at_most(2), SECOND_BUILDS),
-        at_half=lambda scene: scene.lab.cut_uplink(),
+        at_half=lambda lan: lan.lab.cut_uplink(),
         again=_restored,
     ),
     Fault(
@@ -205,7 +205,7 @@ FAULTS: Final = (
     Fault(
         "no-way-between-two",
         (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(factor=1.25)),
-        begin=lambda scene: scene.lab.separate([scene.machines[0].host], [scene.machines[1].host]),
+        begin=lambda lan: lan.lab.separate([lan.machines[0].host], [lan.machines[1].host]),
     ),
     Fault(
         "other-zips",
