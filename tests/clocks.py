@@ -1,12 +1,25 @@
-"""A clock that keeps a test's short timeouts from expiring just because the machine is busy."""
+"""Clocks for tests."""
 
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 
 import trio
 
 BUSY_RATE = 0.05  # Not zero, so that a deadline still ends a task that never waits.
+
+
+@dataclass
+class ManualClock:
+    """A stand-in for `time.time` or `time.monotonic`. Tests set `now`, and each call advances it by `step`."""
+
+    now: float = 0.0
+    step: float = 0.0
+
+    def __call__(self) -> float:
+        self.now += self.step
+        return self.now
 
 
 class IdleClock(trio.abc.Clock, trio.abc.Instrument):

@@ -18,7 +18,7 @@ from p2pmods.config.private_lists import PrivateLists, lists_from_go_env
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
-from tests.go.gocmd.test_settings import Clock
+from tests.clocks import ManualClock
 
 PATH = "git.corp.example/team/secret"
 CORP = PrivateLists(*[Patterns("git.corp.example")] * 3)
@@ -30,7 +30,9 @@ def environ(tmp_path):
 
 
 def make_privacy(environ, **flags):
-    return Privacy(load_config(flags, environ, lambda: None), GoSettings(environ, monotonic=Clock()))
+    return Privacy(
+        load_config(flags, environ, lambda: None), GoSettings(environ, monotonic=ManualClock(100.0, step=0.001))
+    )
 
 
 def visible_to(privacy, path=PATH):

@@ -18,7 +18,7 @@ from p2pmods.go.gomod.goproxy import format_goproxy
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from tests.go.gocmd.test_settings import Clock
+from tests.clocks import ManualClock
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -31,7 +31,8 @@ class Machine:
     """Go's settings, and the privacy rules of a node that uses them."""
 
     def __init__(self, directory):
-        self.directory, self.clock = directory, Clock()
+        self.directory = directory
+        self.clock = ManualClock(100.0, step=0.001)
         (directory / "go.env").write_text(f"GOPROXY={DEFAULT},direct\n")
         self.environ = {"GOENV": str(directory / "env"), "GOROOT": str(directory), "PATH": ""}
         self.environ["P2PMODS_DATA"] = str(directory)

@@ -8,6 +8,7 @@ import pytest
 
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
+from tests.clocks import ManualClock
 from tests.world import limits_of
 
 if TYPE_CHECKING:
@@ -15,19 +16,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-class Clock:
-    """A fake Unix clock that tests advance by setting `now`."""
-
-    def __init__(self) -> None:
-        self.now = 1_700_000_000.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
 @pytest.fixture
-def clock() -> Clock:
-    return Clock()
+def clock() -> ManualClock:
+    return ManualClock(1_700_000_000.0)
 
 
 @pytest.fixture
@@ -36,7 +27,7 @@ def data(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def store(request: pytest.FixtureRequest, data: Path, clock: Clock) -> Iterator[Store]:
+def store(request: pytest.FixtureRequest, data: Path, clock: ManualClock) -> Iterator[Store]:
     opened = Store.open(data, clock=clock, limits=limits_of(request).get("store", StoreLimits()))
     yield opened
     opened.close()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.store.types import StoredZip
-    from tests.store.conftest import Clock
+    from tests.clocks import ManualClock
 
 OTHER = ModuleVersion("example.com/other", "v0.1.0")
 NEWER = ModuleVersion("example.com/acme/widget", "v1.3.0")
@@ -83,7 +83,7 @@ async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> No
         reopened.close()
 
 
-async def test_last_use_is_the_last_request_or_else_the_arrival(store: Store, clock: Clock) -> None:
+async def test_last_use_is_the_last_request_or_else_the_arrival(store: Store, clock: ManualClock) -> None:
     for module in (WIDGET, OTHER):
         put_all(store, module)
     assert zips(store)[WIDGET].last_used == ARRIVED_AT
@@ -93,14 +93,14 @@ async def test_last_use_is_the_last_request_or_else_the_arrival(store: Store, cl
     assert (zips(store)[WIDGET].last_used, zips(store)[OTHER].last_used) == (requested_at, ARRIVED_AT)
 
 
-async def test_request_that_triggers_verification_updates_the_last_use(store: Store, clock: Clock) -> None:
+async def test_request_that_triggers_verification_updates_the_last_use(store: Store, clock: ManualClock) -> None:
     os.utime(put(store, key("zip")).path, (1, 1))
     assert await store.get(key("zip")) is not None
     assert zips(store)[WIDGET].last_used == clock.now
 
 
 def test_request_times_are_saved_after_a_failed_flush(
-    store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    store: Store, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_all(store)
     store.get_nowait(key("zip"))
@@ -115,7 +115,9 @@ def test_request_times_are_saved_after_a_failed_flush(
     assert zips(store)[WIDGET].last_used == clock.now
 
 
-def test_request_during_a_flush_is_not_lost(store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_during_a_flush_is_not_lost(
+    store: Store, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     put_all(store)
     touch = store._core.rows.touch
 

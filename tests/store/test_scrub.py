@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import pytest
 
     from p2pmods.store.store import Store
-    from tests.store.conftest import Clock
+    from tests.clocks import ManualClock
 
 
 def flip_bit(store: Store, file: FileKey) -> None:
@@ -32,7 +32,9 @@ def flip_bit(store: Store, file: FileKey) -> None:
     assert store.get_nowait(file) is not None or row.synthesized
 
 
-async def test_bit_rot_is_detected_and_the_file_removed(store: Store, clock: Clock, autojump_clock: object) -> None:
+async def test_bit_rot_is_detected_and_the_file_removed(
+    store: Store, clock: ManualClock, autojump_clock: object
+) -> None:
     put_all(store)
     flip_bit(store, key("zip"))
     report = await store.scrub()
@@ -42,7 +44,7 @@ async def test_bit_rot_is_detected_and_the_file_removed(store: Store, clock: Clo
 
 
 async def test_file_is_scrubbed_again_only_after_the_interval(
-    store: Store, clock: Clock, autojump_clock: object
+    store: Store, clock: ManualClock, autojump_clock: object
 ) -> None:
     put_all(store)
     assert (await store.scrub()).files == 3
@@ -52,7 +54,7 @@ async def test_file_is_scrubbed_again_only_after_the_interval(
 
 
 async def test_clock_jump_of_ten_years_only_causes_a_reread(
-    store: Store, clock: Clock, autojump_clock: object
+    store: Store, clock: ManualClock, autojump_clock: object
 ) -> None:
     put_all(store)
     await store.scrub()
@@ -81,7 +83,9 @@ async def test_a_lost_list_is_written_again(store: Store, autojump_clock: object
     assert (store.modules / "example.com/acme/widget/@v/list").read_text() == "v1.2.3\n"
 
 
-async def test_corrupt_synthesized_info_is_regenerated(store: Store, clock: Clock, autojump_clock: object) -> None:
+async def test_corrupt_synthesized_info_is_regenerated(
+    store: Store, clock: ManualClock, autojump_clock: object
+) -> None:
     module = ModuleVersion("example.com/plain", "v0.0.0-20240102030405-0123456789ab")
     put(store, key("mod", module))
     put(store, key("zip", module))

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.store.conftest import Clock
+    from tests.clocks import ManualClock
 
 STRAY = ModuleVersion("example.com/stray", "v1.0.0")
 
@@ -410,7 +410,9 @@ def test_conflict_evidence_is_saved_once(store: Store, data: Path) -> None:
     assert store.statistics().alarms[0].acknowledged
 
 
-def test_alarm_raised_after_acknowledgment_gets_a_new_start_time(store: Store, data: Path, clock: Clock) -> None:
+def test_alarm_raised_after_acknowledgment_gets_a_new_start_time(
+    store: Store, data: Path, clock: ManualClock
+) -> None:
     def since(store: Store) -> float:
         (alarm,) = store.alarms()
         assert not alarm.acknowledged
@@ -499,7 +501,7 @@ def test_evidence_per_file_is_bounded_and_proofs_are_kept(store: Store) -> None:
 
 
 def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
-    store: Store, data: Path, clock: Clock
+    store: Store, data: Path, clock: ManualClock
 ) -> None:
     put_all(store)
     private = ModuleVersion("corp.example/secret", "v0.1.0")
@@ -520,7 +522,7 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
 # Statistics
 
 
-def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Path, clock: Clock) -> None:
+def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Path, clock: ManualClock) -> None:
     put_all(store)
     store.count_served(SourceKind.UPSTREAM, 100)
     store.count_upload(7)
@@ -537,7 +539,7 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
     reopened.close()
 
 
-def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock: Clock) -> None:
+def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock: ManualClock) -> None:
     store.count_served(SourceKind.PEER, 10)
     clock.now += 6
     store.count_served(SourceKind.PEER, 10)
@@ -550,7 +552,7 @@ def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock:
 
 @pytest.mark.limits(store=StoreLimits(flush_batch_size=2))
 def test_request_times_are_flushed_in_bounded_batches(
-    store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    store: Store, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_all(store)
     written: list[int] = []

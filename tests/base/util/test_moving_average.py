@@ -5,17 +5,11 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.base.util.moving_average import MovingAverage
-
-
-class Clock:
-    now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
+from tests.clocks import ManualClock
 
 
 def average_of(*seconds: float) -> float:
-    clock = Clock()
+    clock = ManualClock()
     average = MovingAverage(clock)
     for duration in seconds:
         with average.measure():
@@ -37,7 +31,7 @@ def test_one_outlier_has_little_effect_and_many_dominate() -> None:
 
 
 def test_failure_is_not_sampled() -> None:
-    average = MovingAverage(Clock())
+    average = MovingAverage(ManualClock())
     average.seconds = 0.4
     with pytest.raises(OSError), average.measure():
         raise OSError

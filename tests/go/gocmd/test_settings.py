@@ -15,19 +15,10 @@ from p2pmods.go.gocmd import run_go as go_env_module
 from p2pmods.go.gocmd import settings as gosettings
 from p2pmods.go.gocmd.run_go import find_go, read_go_env
 from p2pmods.go.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings, env_file, parse_env_file
+from tests.clocks import ManualClock
 from tests.scripts import script
 
 NAMES = ("GOPRIVATE", "GONOSUMDB", "GOSUMDB", "GOPROXY")
-
-
-class Clock:
-    """A fake clock that advances by a millisecond on every call."""
-
-    now = 100.0
-
-    def __call__(self):
-        self.now += 0.001
-        return self.now
 
 
 def values(settings):
@@ -78,7 +69,7 @@ def test_unchanged_file_is_read_again_only_if_it_is_new(tmp_path, monkeypatch, a
     (file := tmp_path / "env").write_text("GOPRIVATE=a.example")
     now = file.stat().st_mtime + age
     monkeypatch.setattr(gosettings, "time", SimpleNamespace(time=lambda: now))
-    settings = GoSettings({"GOENV": str(file), "GOROOT": str(tmp_path)}, monotonic=Clock())
+    settings = GoSettings({"GOENV": str(file), "GOROOT": str(tmp_path)}, monotonic=ManualClock(100.0, step=0.001))
     reads = []
     monkeypatch.setattr(gosettings, "parse_env_file", lambda data: reads.append(data) or parse_env_file(data))
     assert values(settings) == ["a.example"]
@@ -115,7 +106,7 @@ def test_goroot_env_file_is_found_behind_the_go_bin_launcher(tmp_path, monkeypat
 
 def test_change_is_seen_by_the_next_query(tmp_path):
     file = tmp_path / "env"
-    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := ManualClock(100.0, step=0.001)))
     assert values(settings) == [""]
     clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == [""]
@@ -127,7 +118,7 @@ def test_old_values_still_apply_while_go_rewrites_its_file(tmp_path):
     """The `go` command truncates the file before it writes the new contents."""
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
-    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := ManualClock(100.0, step=0.001)))
     clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == ["a.example"]
     file.write_text("")
@@ -142,7 +133,7 @@ def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path, monkeypat
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
     monkeypatch.setattr("p2pmods.base.system.file_watch.change_stamp", lambda _file: None)
-    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=ManualClock(100.0, step=0.001))
     file.write_text("GOPRIVATE=b.example\n")
     assert values(settings)[0] == "b.example"
 
@@ -150,7 +141,7 @@ def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path, monkeypat
 def test_temporarily_unreadable_file_keeps_its_last_values(tmp_path, monkeypatch):
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
-    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := ManualClock(100.0, step=0.001)))
     attempts = []
 
     def fail_to_open(path):
