@@ -43,27 +43,35 @@ def after(seconds, outcome, *args, **kwargs):
     return Attempt(call, *args, **kwargs)
 
 
-@pytest.mark.parametrize(
-    ("attempts", "outcome", "seconds"),
-    [
-        ([after(1, None), after(1, "b")], None, 1),
-        ([], NoResult, 0),
-        ([after(1, NoResult), after(1, NoResult)], NoResult, 2),
-        ([after(9, "a"), after(1, "b")], "a", 9),
-        ([after(9, "a", 2), after(1, "b")], "b", 3),
-        ([after(3, "a", 2), after(9, "b")], "a", 3),
-        ([after(1, OSError, 5), after(1, "b")], "b", 2),
-        ([after(9, OSError, 2), after(1, NoResult), after(1, "c")], "c", 10),
-        ([after(9, TimeoutError, 2), after(1, OSError)], TimeoutError, 9),
-        ([after(3, OSError, 2, final_errors=OSError), after(9, "b")], OSError, 3),
-        ([after(1, ValueError), after(1, "b")], ValueError, 1),
-        ([after(9, "a", 2), after(9, "b", 2), after(1, "c")], "c", 5),
-        ([after(3, OSError, 2), after(9, "b", 2), after(1, "c")], "c", 5),
-        ([after(9, "a", 2), after(1, OSError, 5), after(1, "c")], "c", 4),
-        ([after(9, "a", 2), after(1, ValueError, 5), after(1, "c")], ValueError, 3),
-        ([after(9, "a", 2)], "a", 9),
-    ],
-)
+RACES = {
+    "None is a result": ([after(1, None), after(1, "b")], None, 1),
+    "no attempts": ([], NoResult, 0),
+    "no attempt has a result": ([after(1, NoResult), after(1, NoResult)], NoResult, 2),
+    "no head start waits for the first": ([after(9, "a"), after(1, "b")], "a", 9),
+    "second wins after the head start": ([after(9, "a", 2), after(1, "b")], "b", 3),
+    "first wins after the head start": ([after(3, "a", 2), after(9, "b")], "a", 3),
+    "failure starts the next at once": ([after(1, OSError, 5), after(1, "b")], "b", 2),
+    "no result waits for running attempts": ([after(9, OSError, 2), after(1, NoResult), after(1, "c")], "c", 10),
+    "last error is raised": ([after(9, TimeoutError, 2), after(1, OSError)], TimeoutError, 9),
+    "final error ends the race": ([after(3, OSError, 2, final_errors=OSError), after(9, "b")], OSError, 3),
+    "unexpected error ends the race": ([after(1, ValueError), after(1, "b")], ValueError, 1),
+    "head starts add up": ([after(9, "a", 2), after(9, "b", 2), after(1, "c")], "c", 5),
+    "earlier failure keeps the next one's head start": (
+        [after(3, OSError, 2), after(9, "b", 2), after(1, "c")],
+        "c",
+        5,
+    ),
+    "later failure starts the next at once": ([after(9, "a", 2), after(1, OSError, 5), after(1, "c")], "c", 4),
+    "later unexpected error ends the race": (
+        [after(9, "a", 2), after(1, ValueError, 5), after(1, "c")],
+        ValueError,
+        3,
+    ),
+    "only attempt outlasts its head start": ([after(9, "a", 2)], "a", 9),
+}
+
+
+@pytest.mark.parametrize(("attempts", "outcome", "seconds"), RACES.values(), ids=RACES)
 async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seconds):
     try:
         found = await race(attempts, recoverable=OSError)

@@ -55,6 +55,7 @@ def test_other_hosts_are_not_allowed(host: str | None) -> None:
         ({"host": "localhost:3070", "origin": "http://localhost:3070", "sec-fetch-site": "cross-site"}, False),
         ({"host": "localhost:3070", "sec-fetch-site": "anything new"}, False),
     ],
+    ids=str,
 )
 def test_cross_origin_requests_are_detected(headers: dict[str, str], same: bool) -> None:
     assert is_same_origin(headers) is same

@@ -150,6 +150,7 @@ async def test_failing_handler_gives_500_and_keeps_the_connection() -> None:
         ("", "a"),
         ("Content-Length", "1"),
     ],
+    ids=ascii,
 )
 def test_header_injection_is_rejected(header: tuple[str, str]) -> None:
     with pytest.raises(ValueError, match="invalid header"):

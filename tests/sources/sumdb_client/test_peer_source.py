@@ -205,6 +205,7 @@ async def test_replies_make_no_upstream_requests(pair: Pair, log: ForkableLog) -
         ((7, 0, 1), False),
         ((0, (1 << 63) - 1, 256), False),
     ],
+    ids=str,
 )
 async def test_tiles_are_served_at_every_cached_width(
     pair: Pair, log: ForkableLog, tile: tuple[int, int, int], *, held: bool
@@ -478,14 +479,17 @@ async def test_malicious_peer_is_banned_and_leaves_no_trace(pair: Pair, attack: 
 @pytest.mark.parametrize(
     "tamper",
     [
-        in_tiles(at(0, 2), flip),
-        in_tiles(at(0, 3), flip),
-        in_tiles(at(1, 0), flip),
-        in_bundles(signed_by_other_key),
-        in_bundles(lambda b: evolve(b, note=b.note[:-9])),
-        in_bundles(lambda b: evolve(b, note=b.note.replace(b"901", b"902"))),
-        lambda _, reply: (
-            TileBytes(reply.hashes[:32] * 200) if isinstance(reply, TileBytes) else _without_tiles(reply)
+        pytest.param(in_tiles(at(0, 2), flip), id="forged old edge"),
+        pytest.param(in_tiles(at(0, 3), flip), id="forged new edge"),
+        pytest.param(in_tiles(at(1, 0), flip), id="forged tile at level 1"),
+        pytest.param(in_bundles(signed_by_other_key), id="note by another key"),
+        pytest.param(in_bundles(lambda b: evolve(b, note=b.note[:-9])), id="truncated note"),
+        pytest.param(in_bundles(lambda b: evolve(b, note=b.note.replace(b"901", b"902"))), id="changed tree size"),
+        pytest.param(
+            lambda _, reply: (
+                TileBytes(reply.hashes[:32] * 200) if isinstance(reply, TileBytes) else _without_tiles(reply)
+            ),
+            id="tile of the wrong width",
         ),
     ],
 )

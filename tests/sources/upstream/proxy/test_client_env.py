@@ -140,15 +140,15 @@ def test_environment_is_released_with_its_session() -> None:
 @pytest.mark.parametrize(
     "table",
     [
-        ["PATH=/bin"],
-        {"A": 1},
-        {"": "x"},
-        {"A=B": "x"},
-        {"A\0": "x"},
-        {"A": "x\0y"},
-        {"A": "\ud800"},
-        {"A": "x" * (10 << 20)},
-        {f"A{i}": "x" * 100_000 for i in range(100)},
+        pytest.param(["PATH=/bin"], id="not a table"),
+        pytest.param({"A": 1}, id="number"),
+        pytest.param({"": "x"}, id="empty name"),
+        pytest.param({"A=B": "x"}, id="equals sign in a name"),
+        pytest.param({"A\0": "x"}, id="NUL in a name"),
+        pytest.param({"A": "x\0y"}, id="NUL in a value"),
+        pytest.param({"A": "\ud800"}, id="lone surrogate"),
+        pytest.param({"A": "x" * (10 << 20)}, id="huge value"),
+        pytest.param({f"A{i}": "x" * 100_000 for i in range(100)}, id="huge table"),
     ],
 )
 def test_invalid_environment_is_rejected(table: Any) -> None:

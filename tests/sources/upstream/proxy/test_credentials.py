@@ -201,6 +201,7 @@ def test_netrc_is_not_used_over_plain_http() -> None:
         (["https://a.example.evil.example/x"], False),
         (["https://b.example/x", "https://a.example/x"], False),
     ],
+    ids=str,
 )
 def test_redirects_keep_credentials_only_for_the_same_domain(locations: list[str], keeps_credentials: bool) -> None:
     first = origin = parse_request_url("https://a.example", "x", {"a.example": HEADERS})

@@ -31,7 +31,9 @@ async def whole_file_as_range(exchange: faults.UpstreamExchange) -> None:
 
 
 @pytest.mark.parametrize(
-    "fault", [*map(faults.status, (400, 403, 404, 500)), faults.reset(), faults.login_page(), whole_file_as_range]
+    "fault",
+    [*map(faults.status, (400, 403, 404, 500)), faults.reset(), faults.login_page(), whole_file_as_range],
+    ids=["400", "403", "404", "500", "reset", "login page", "whole file as a range"],
 )
 async def test_a_plain_request_follows_any_failure_to_resume(fake: FakeUpstream, fault: faults.Fault) -> None:
     fake.fault(".zip", faults.truncated(1000), times=1)

@@ -93,17 +93,19 @@ async def test_connection_is_not_reused_after_content_length_with_chunked() -> N
 @pytest.mark.parametrize(
     "answer",
     [
-        b"",
-        b"HTTP/1.1 200 OK\r\nContent-Le",
-        OK + b"Content-Length: 10\r\n\r\nmodule x\n",
-        OK + b"Transfer-Encoding: chunked\r\n\r\n9\r\nmodule x\n\r\n",
-        OK + b"Content-Length: 9\r\nContent-Length: 8\r\n\r\nmodule x\n",
-        OK + b"Content-Length: -9\r\n\r\nmodule x\n",
-        OK + b"Transfer-Encoding: chunked\r\n\r\nx\r\nmodule x\n\r\n0\r\n\r\n",
-        b"SSH-2.0-OpenSSH_9.2\r\n",
-        b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n",
-        OK + b"X: " + b"x" * MAX_HEAD_SIZE + b"\r\n\r\n",
-        b"HTTP/1.1 100 Continue\r\n\r\n" * (MAX_HEAD_SIZE // 20),
+        pytest.param(b"", id="nothing"),
+        pytest.param(b"HTTP/1.1 200 OK\r\nContent-Le", id="truncated header"),
+        pytest.param(OK + b"Content-Length: 10\r\n\r\nmodule x\n", id="truncated body"),
+        pytest.param(OK + b"Transfer-Encoding: chunked\r\n\r\n9\r\nmodule x\n\r\n", id="no last chunk"),
+        pytest.param(OK + b"Content-Length: 9\r\nContent-Length: 8\r\n\r\nmodule x\n", id="conflicting lengths"),
+        pytest.param(OK + b"Content-Length: -9\r\n\r\nmodule x\n", id="negative length"),
+        pytest.param(OK + b"Transfer-Encoding: chunked\r\n\r\nx\r\nmodule x\n\r\n0\r\n\r\n", id="invalid chunk size"),
+        pytest.param(b"SSH-2.0-OpenSSH_9.2\r\n", id="another protocol"),
+        pytest.param(
+            b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n", id="upgrade"
+        ),
+        pytest.param(OK + b"X: " + b"x" * MAX_HEAD_SIZE + b"\r\n\r\n", id="huge header"),
+        pytest.param(b"HTTP/1.1 100 Continue\r\n\r\n" * (MAX_HEAD_SIZE // 20), id="endless interim responses"),
     ],
 )
 async def test_truncated_or_invalid_response_fails_on_every_attempt(answer: bytes) -> None:
