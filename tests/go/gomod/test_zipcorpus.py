@@ -14,7 +14,7 @@ import pytest
 
 from p2pmods.base.errors import ZipRefused
 from p2pmods.go.gomod.zipcheck import ZipSummary, check_module_zip
-from tests.go.gomod.zipcorpus import MODULE, Case, corpus
+from tests.go.gomod.zipcorpus import LARGE, MODULE, ZipCase, corpus
 
 GOZIP = Path(__file__).parent / "gozip"
 
@@ -36,15 +36,14 @@ def check(data: bytes) -> ZipSummary:
     return check_module_zip(MODULE, len(data), lambda offset, length: data[offset : offset + length])
 
 
-def tree_of(case: Case) -> str:
+def tree_of(case: ZipCase) -> str:
     """Return the hash of the tree that the case should contain, as gozip computes it."""
     lines = sorted(b"%b  %b\n" % (hashlib.sha256(data).hexdigest().encode(), name) for name, data in case.files)
     return hashlib.sha256(b"".join(lines)).hexdigest()
 
 
-@pytest.mark.parametrize("name", verdicts())
-def test_accepted_zips_match_go_and_invalid_ones_are_rejected(name: str) -> None:
-    go, case = verdicts()[name], corpus()[name]
+def compare_with_go(case: ZipCase) -> None:
+    go = verdicts()[case.name]
     if case.reason:
         with pytest.raises(ZipRefused, match=case.reason):
             check(case.data)
@@ -56,8 +55,23 @@ def test_accepted_zips_match_go_and_invalid_ones_are_rejected(name: str) -> None
     assert summary.unpacked == sum(len(data) for _, data in case.files)
 
 
+def test_accepted_zips_match_go_and_invalid_ones_are_rejected() -> None:
+    failures = {}
+    for name, case in corpus().items():
+        try:
+            compare_with_go(case)
+        except (AssertionError, ZipRefused, pytest.fail.Exception) as error:
+            failures[name] = error
+    assert failures == {}
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_zips_at_the_limits_match_go(name: str) -> None:
+    compare_with_go(LARGE[name](name))
+
+
 def test_every_case_has_a_go_verdict() -> None:
-    assert set(corpus()) == set(verdicts())
+    assert sorted([*corpus(), *LARGE]) == sorted(verdicts())
     assert len(corpus()) >= 40
 
 
@@ -74,7 +88,7 @@ FOLDED_BY_NEWER_GO = ("pair-\u00ef_ac_85-\u00ef_ac_86",)  # U+FB05 and U+FB06.
 @pytest.mark.go
 @pytest.mark.live
 def test_verdicts_match_the_current_go(tmp_path: Path) -> None:
-    for case in corpus().values():
+    for case in (*corpus().values(), *(build(name) for name, build in LARGE.items())):
         (tmp_path / f"{case.name}.zip").write_bytes(case.data)
     command = ["go", "run", ".", str(tmp_path), MODULE.path, MODULE.version]
     environment = os.environ | {"GOWORK": "off"}

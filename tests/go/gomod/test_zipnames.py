@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import unicodedata
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,7 @@ def go_folds() -> dict[int, int]:
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
+@cache
 def known_code_points() -> list[int]:
     return [code for code in range(0x30000) if unicodedata.category(chr(code)) not in ("Cn", "Cs")]
 

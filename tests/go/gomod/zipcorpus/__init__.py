@@ -9,17 +9,18 @@ from __future__ import annotations
 from functools import cache
 
 from tests.go.gomod.zipcorpus.accepted import accepted, accepted_headers, written_by_tools
-from tests.go.gomod.zipcorpus.case import MODULE, Case
-from tests.go.gomod.zipcorpus.contents import contents, local_headers, sizes
+from tests.go.gomod.zipcorpus.case import MODULE, ZipCase
+from tests.go.gomod.zipcorpus.contents import contents, local_headers
+from tests.go.gomod.zipcorpus.large import LARGE
 from tests.go.gomod.zipcorpus.names import names
 from tests.go.gomod.zipcorpus.structure import directories, endings
 
-__all__ = ["MODULE", "Case", "corpus"]
+__all__ = ["LARGE", "MODULE", "ZipCase", "corpus"]
 
 
 @cache
-def corpus() -> dict[str, Case]:
-    """Return all cases by name."""
+def corpus() -> dict[str, ZipCase]:
+    """Return all cases by name, except those in LARGE."""
     groups = (
         written_by_tools,
         accepted,
@@ -29,7 +30,6 @@ def corpus() -> dict[str, Case]:
         local_headers,
         contents,
         names,
-        sizes,
     )
     made = [case for group in groups for case in group()]
     by_name = {case.name: case for case in made}

@@ -9,7 +9,7 @@ from struct import pack
 from typing import TYPE_CHECKING, Any
 
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate
-from tests.go.gomod.zipcorpus.case import A_GO, EVIL_GO, GO_MOD, GOOD, LIKE_A_SIGNATURE, PREFIX, ZIP64_MARKER, Case
+from tests.go.gomod.zipcorpus.case import A_GO, EVIL_GO, GO_MOD, GOOD, LIKE_A_SIGNATURE, PREFIX, ZIP64_MARKER, ZipCase
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,15 +25,15 @@ TREE = (
 )
 
 
-def written_by_tools() -> Iterator[Case]:
+def written_by_tools() -> Iterator[ZipCase]:
     for file in sorted(TOOLS.glob("*.zip")):
-        yield Case(f"tool-{file.stem}", file.read_bytes(), files=TREE)
+        yield ZipCase(f"tool-{file.stem}", file.read_bytes(), files=TREE)
 
 
-def accepted() -> Iterator[Case]:
-    def valid(name: str, *entries: CraftedEntry, ending: ArchiveDefects | None = None) -> Case:
+def accepted() -> Iterator[ZipCase]:
+    def valid(name: str, *entries: CraftedEntry, ending: ArchiveDefects | None = None) -> ZipCase:
         files = tuple((e.name.removeprefix(PREFIX), e.content) for e in entries if not e.name.endswith(b"/"))
-        return Case(name, craft_zip(entries, ending), files=files)
+        return ZipCase(name, craft_zip(entries, ending), files=files)
 
     yield valid("as-go-writes-it", GO_MOD, A_GO, CraftedEntry(PREFIX + b"sub/b.go", b"package sub\n" * 999))
     yield valid("empty-file", CraftedEntry(PREFIX + b"empty"))
@@ -61,9 +61,6 @@ def accepted() -> Iterator[Case]:
     yield valid("end-record-signature-in-content", CraftedEntry(PREFIX + b"x", b"PK\x05\x06" + bytes(18), method=0))
     yield valid("whole-zip-as-content", CraftedEntry(PREFIX + b"x.zip", craft_zip([EVIL_GO]), method=0))
     yield valid("deflated-with-hard-try-flag", replace(A_GO, local={"flags": 10}, central={"flags": 10}))
-    many = [CraftedEntry(PREFIX + b"%d" % i, method=0, streamed=False) for i in range(0xFFFF)]
-    yield valid("zip64-from-65535-entries", *many)
-    yield valid("65535-entries-without-zip64", *many, ending=ArchiveDefects(zip64=False))
     yield valid("no-files")
     yield valid("comment", GO_MOD, A_GO, ending=ArchiveDefects(comment=b"hello"))
     yield valid("longest-comment", GO_MOD, A_GO, ending=ArchiveDefects(comment=b"PK" * 0x7FFF))
@@ -74,18 +71,18 @@ def accepted() -> Iterator[Case]:
     yield valid("directory-twice", CraftedEntry(PREFIX + b"sub/"), A_GO, CraftedEntry(PREFIX + b"sub/"))
 
 
-def accepted_headers() -> Iterator[Case]:
+def accepted_headers() -> Iterator[ZipCase]:
     def valid(
         name: str,
         *,
         local: dict[str, int | bytes] | None = None,
         central: dict[str, int | bytes] | None = None,
         **changed: Any,
-    ) -> Case:
+    ) -> ZipCase:
         """Return a zip whose first file has these header fields, followed by an ordinary go.mod."""
         entry = replace(A_GO, **changed, local=local or {}, central=central or {})
         files = ((b"a.go", entry.content), (b"go.mod", GO_MOD.content))
-        return Case(name, craft_zip([entry, GO_MOD]), files=files)
+        return ZipCase(name, craft_zip([entry, GO_MOD]), files=files)
 
     packed = len(deflate(GOOD))
     crc = zlib.crc32(GOOD)
@@ -116,8 +113,8 @@ def accepted_headers() -> Iterator[Case]:
     yield valid("size-in-zip64-extra", central={"size": ZIP64_MARKER, "extra": pack("<HHQ", 1, 8, len(GOOD))})
     yield valid("offset-in-zip64-extra", central={"offset": ZIP64_MARKER, "extra": pack("<HHQ", 1, 8, 0)})
     zip64_ending = craft_zip([GO_MOD, A_GO], ArchiveDefects(zip64=True))
-    yield Case("zip64-not-needed", zip64_ending, files=TREE[:2])
-    yield Case("zip64-not-asked-for", zip64_ending[:-22] + craft_zip([GO_MOD, A_GO])[-22:], files=TREE[:2])
+    yield ZipCase("zip64-not-needed", zip64_ending, files=TREE[:2])
+    yield ZipCase("zip64-not-asked-for", zip64_ending[:-22] + craft_zip([GO_MOD, A_GO])[-22:], files=TREE[:2])
 
 
 def _times(length: int) -> dict[str, int | bytes]:

@@ -1,11 +1,12 @@
-"""The Case class, and the building blocks of most cases."""
+"""The ZipCase class, and the building blocks of most cases."""
 
 from __future__ import annotations
 
+import zlib
 from dataclasses import dataclass
 
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.testing.modzips import CraftedEntry
+from p2pmods.testing.modzips import CraftedEntry, deflate
 
 MODULE = ModuleVersion("example.com/m", "v1.0.0")
 PREFIX = b"example.com/m@v1.0.0/"
@@ -20,7 +21,7 @@ ZIP64_MARKER = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class ZipCase:
     """One zip. `reason` matches the error if it is rejected. Otherwise it contains `files`, named without the
     prefix.
     """
@@ -29,3 +30,10 @@ class Case:
     data: bytes
     reason: str = ""
     files: tuple[tuple[bytes, bytes], ...] = ()
+
+
+def deflate_zeros(size: int) -> bytes:
+    """Return a raw deflate stream of `size` zeros. It repeats one block, so that little has to be compressed."""
+    stream = zlib.compressobj(wbits=-zlib.MAX_WBITS)
+    block = stream.compress(bytes(MIB)) + stream.flush(zlib.Z_FULL_FLUSH)
+    return block * (size // MIB) + deflate(bytes(size % MIB))

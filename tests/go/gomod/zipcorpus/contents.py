@@ -1,4 +1,4 @@
-"""Cases whose local headers, descriptors or content contradict the central directory, and size limits."""
+"""Cases whose local headers, descriptors or content contradict the central directory."""
 
 from __future__ import annotations
 
@@ -8,18 +8,29 @@ from struct import pack
 from typing import TYPE_CHECKING
 
 from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate
-from tests.go.gomod.zipcorpus.case import A_GO, EVIL, GO_MOD, GOOD, LIKE_A_SIGNATURE, MIB, PREFIX, ZIP64_MARKER, Case
+from tests.go.gomod.zipcorpus.case import (
+    A_GO,
+    EVIL,
+    GO_MOD,
+    GOOD,
+    LIKE_A_SIGNATURE,
+    MIB,
+    PREFIX,
+    ZIP64_MARKER,
+    ZipCase,
+    deflate_zeros,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def local_headers() -> Iterator[Case]:
+def local_headers() -> Iterator[ZipCase]:
     differs = ": local header does not match"
     sizes = "CRC or size in the local header"
 
-    def local(label: str, reason: str, /, **changed: int | bytes) -> Case:
-        return Case(f"local-{label}", craft_zip([replace(A_GO, local=changed)]), reason)
+    def local(label: str, reason: str, /, **changed: int | bytes) -> ZipCase:
+        return ZipCase(f"local-{label}", craft_zip([replace(A_GO, local=changed)]), reason)
 
     yield local("name-differs", differs, name=PREFIX + b"b.go")
     yield local("name-longer", differs, name=PREFIX + b"a.gob")
@@ -38,14 +49,14 @@ def local_headers() -> Iterator[Case]:
     yield local("sizes-in-no-zip64-extra", sizes, size=ZIP64_MARKER, packed=ZIP64_MARKER)
     beyond: dict[str, int | bytes] = {"packed": 1000, "size": 1000}
     reaching = CraftedEntry(PREFIX + b"a.go", GOOD, method=0, streamed=False, local=beyond, central=beyond)
-    yield Case("content-reaches-into-the-directory", craft_zip([reaching]), "overlaps the central directory")
+    yield ZipCase("content-reaches-into-the-directory", craft_zip([reaching]), "overlaps the central directory")
     yield local("extra-swallows-content", "overlap|reaches into|malformed", extra=pack("<HH", 0x5455, 4000))
     unstreamed = CraftedEntry(PREFIX + b"a.go", GOOD, streamed=False)
     zeroed: dict[str, int | bytes] = {"crc": 0, "packed": 0, "size": 0}
-    yield Case("local-sizes-missing", craft_zip([replace(unstreamed, local=zeroed)]), sizes)
+    yield ZipCase("local-sizes-missing", craft_zip([replace(unstreamed, local=zeroed)]), sizes)
     bad_signature = bytearray(craft_zip([A_GO]))
     bad_signature[3] = 9
-    yield Case("local-signature-wrong", bytes(bad_signature), differs)
+    yield ZipCase("local-signature-wrong", bytes(bad_signature), differs)
     right = (zlib.crc32(GOOD), len(deflate(GOOD)), len(GOOD))
     descriptor = "data descriptor"
     for name, data in (
@@ -58,24 +69,24 @@ def local_headers() -> Iterator[Case]:
         ("followed-by-bytes", pack("<4s3I", b"PK\x07\x08", *right) + bytes(8)),
     ):
         zipped = craft_zip([replace(A_GO, descriptor=data), GO_MOD])
-        yield Case(f"descriptor-{name}", zipped, f"{descriptor}|leave a gap")
+        yield ZipCase(f"descriptor-{name}", zipped, f"{descriptor}|leave a gap")
     signature = (zlib.crc32(LIKE_A_SIGNATURE), len(deflate(LIKE_A_SIGNATURE)), len(LIKE_A_SIGNATURE))
     ambiguous_crc = replace(A_GO, content=LIKE_A_SIGNATURE, descriptor=pack("<3I", *signature))
-    yield Case("descriptor-whose-crc-is-taken-for-its-signature", craft_zip([ambiguous_crc, GO_MOD]), descriptor)
+    yield ZipCase("descriptor-whose-crc-is-taken-for-its-signature", craft_zip([ambiguous_crc, GO_MOD]), descriptor)
 
 
-def contents() -> Iterator[Case]:
+def contents() -> Iterator[ZipCase]:
     length = "deflate data length"
 
-    def raw(label: str, data: bytes, reason: str, /, **central: int | bytes) -> Case:
+    def raw(label: str, data: bytes, reason: str, /, **central: int | bytes) -> ZipCase:
         entry = replace(A_GO, raw=data)
-        return Case(label, craft_zip([replace(entry, central=central) if central else entry]), reason)
+        return ZipCase(label, craft_zip([replace(entry, central=central) if central else entry]), reason)
 
     packed = deflate(GOOD)
     yield raw("crc-wrong", deflate(EVIL), "CRC mismatch")
     yield raw("crc-zero-unchecked-by-go", deflate(EVIL), "data descriptor|CRC mismatch|CRC or size", crc=0)
     zero_crc = CraftedEntry(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
-    yield Case("crc-zero", craft_zip([zero_crc]), "CRC mismatch")
+    yield ZipCase("crc-zero", craft_zip([zero_crc]), "CRC mismatch")
     yield raw("deflate-cut", packed[:-1], length)
     yield raw("deflate-followed-by-bytes", packed + b"hidden", length)
     yield raw("deflate-followed-by-another-stream", packed + deflate(EVIL), length)
@@ -86,52 +97,23 @@ def contents() -> Iterator[Case]:
     yield raw("size-smaller-than-content", packed, "descriptor|deflate data length|CRC or size", size=5)
     yield raw("size-larger-than-content", packed, "descriptor|deflate data length|CRC or size", size=50)
     entries = [CraftedEntry(PREFIX + b"a.go", GOOD, raw=deflate(GOOD + EVIL))]
-    yield Case("content-longer-than-size", craft_zip(entries), length)
+    yield ZipCase("content-longer-than-size", craft_zip(entries), length)
     entries = [CraftedEntry(PREFIX + b"a.go", GOOD + EVIL, raw=packed)]
-    yield Case("content-shorter-than-size", craft_zip(entries), length)
+    yield ZipCase("content-shorter-than-size", craft_zip(entries), length)
     # An incomplete set of Huffman codes. Some inflaters accept it and produce "uuu", but Go and zlib do not.
     incomplete = bytes.fromhex("0d000104000004") + bytes(14) + b"\x04" + bytes(15) + bytes.fromhex("200080")
-    yield Case(
+    yield ZipCase(
         "deflate-incomplete-codes", craft_zip([CraftedEntry(PREFIX + b"a.go", b"uuu", raw=incomplete)]), "malformed"
     )
-    bomb = CraftedEntry(PREFIX + b"a.go", GOOD, raw=deflate(bytes(64 * MIB)))
-    yield Case("bomb-behind-a-small-size", craft_zip([bomb]), length)
+    bomb = CraftedEntry(PREFIX + b"a.go", GOOD, raw=deflate_zeros(64 * MIB))
+    yield ZipCase("bomb-behind-a-small-size", craft_zip([bomb]), length)
     stored = CraftedEntry(PREFIX + b"a.go", GOOD, method=0, raw=GOOD + b"more")
-    yield Case("stored-with-two-sizes", craft_zip([stored]), "different compressed and uncompressed sizes")
+    yield ZipCase("stored-with-two-sizes", craft_zip([stored]), "different compressed and uncompressed sizes")
     content_in_directory = CraftedEntry(PREFIX + b"sub/", b"hidden", method=0)
-    yield Case("directory-entry-with-content", craft_zip([content_in_directory]), "directory entry contains data")
+    yield ZipCase("directory-entry-with-content", craft_zip([content_in_directory]), "directory entry contains data")
     packed_directory = CraftedEntry(PREFIX + b"sub/", b"", raw=b"hidden", method=0)
-    yield Case(
+    yield ZipCase(
         "directory-entry-with-packed-content",
         craft_zip([packed_directory]),
         "different compressed and uncompressed sizes",
     )
-
-
-def sizes() -> Iterator[Case]:
-    yield Case("go.mod-at-its-limit", *_zeros(b"go.mod", 16 * MIB))
-    yield Case("go.mod-too-large", _zeros(b"go.mod", 16 * MIB + 1)[0], "exceeds Go's limit of 16777216 bytes")
-    yield Case("license-too-large", _zeros(b"LICENSE", 16 * MIB + 1)[0], "exceeds Go's limit of 16777216 bytes")
-    yield Case("license-in-lower-case-may-be-large", *_zeros(b"license", 16 * MIB + 1))
-    yield Case("larger-than-all-windows", *_zeros(b"sub/LICENSE", 40 * MIB + 7))
-    half = _zeros_entry(b"a", 250 * MIB)
-    yield Case(
-        "unpacked-too-large", craft_zip([half, replace(half, name=PREFIX + b"b"), A_GO]), "uncompressed size of"
-    )
-
-
-def _zeros_entry(name: bytes, size: int) -> CraftedEntry:
-    """Return an entry of `size` zeros, compressed without holding them all in memory."""
-    stream, crc, raw = zlib.compressobj(wbits=-zlib.MAX_WBITS), 0, b""
-    for at in range(0, size, MIB):
-        piece = bytes(min(MIB, size - at))
-        crc = zlib.crc32(piece, crc)
-        raw += stream.compress(piece)
-    raw += stream.flush()
-    right: dict[str, int | bytes] = {"crc": crc, "packed": len(raw), "size": size}
-    descriptor = pack("<4s3I", b"PK\x07\x08", crc, len(raw), size)
-    return CraftedEntry(PREFIX + name, raw=raw, descriptor=descriptor, central=right)
-
-
-def _zeros(name: bytes, size: int) -> tuple[bytes, str, tuple[tuple[bytes, bytes], ...]]:
-    return craft_zip([_zeros_entry(name, size)]), "", ((name, bytes(size)),)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pmods.testing.modzips import CraftedEntry, craft_zip
-from tests.go.gomod.zipcorpus.case import A_GO, EVIL, GOOD, PREFIX, Case
+from tests.go.gomod.zipcorpus.case import A_GO, EVIL, GOOD, PREFIX, ZipCase
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def names() -> Iterator[Case]:
+def names() -> Iterator[ZipCase]:
     for name, reason in (
         (b"../a.go", "path element"),
         (b"sub/../a.go", "path element"),
@@ -38,7 +38,7 @@ def names() -> Iterator[Case]:
         (b"GO.MOD", "must be lower case"),
         (b"Go.mod", "must be lower case"),
     ):
-        yield Case(f"name-{_label(name)}", craft_zip([CraftedEntry(PREFIX + name, GOOD)]), reason)
+        yield ZipCase(f"name-{_label(name)}", craft_zip([CraftedEntry(PREFIX + name, GOOD)]), reason)
     for name in (
         b"a.go",
         b"example.com/m@v1.0.1/a.go",
@@ -46,7 +46,7 @@ def names() -> Iterator[Case]:
         b"/" + PREFIX,
         b"EXAMPLE.com/m@v1.0.0/a",
     ):
-        yield Case(f"whole-name-{_label(name)}", craft_zip([CraftedEntry(name, GOOD)]), "does not start with")
+        yield ZipCase(f"whole-name-{_label(name)}", craft_zip([CraftedEntry(name, GOOD)]), "does not start with")
     for first, second in (
         ("a.go", "a.go"),
         ("a.go", "A.go"),
@@ -65,8 +65,8 @@ def names() -> Iterator[Case]:
         ("\ufb05", "\ufb06"),
     ):
         pair = [CraftedEntry(PREFIX + first.encode()), CraftedEntry(PREFIX + second.encode())]
-        yield Case(f"pair-{_label(first.encode())}-{_label(second.encode())}", craft_zip(pair), "duplicate name")
-    yield Case("second-entry-elsewhere", craft_zip([A_GO, CraftedEntry(b"evil.go", EVIL)]), "does not start with")
+        yield ZipCase(f"pair-{_label(first.encode())}-{_label(second.encode())}", craft_zip(pair), "duplicate name")
+    yield ZipCase("second-entry-elsewhere", craft_zip([A_GO, CraftedEntry(b"evil.go", EVIL)]), "does not start with")
 
 
 def _label(name: bytes) -> str:

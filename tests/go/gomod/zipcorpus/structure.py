@@ -7,13 +7,13 @@ from struct import pack
 from typing import TYPE_CHECKING
 
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
-from tests.go.gomod.zipcorpus.case import A_GO, EVIL, EVIL_GO, GO_MOD, GOOD, MODULE, PREFIX, ZIP64_MARKER, Case
+from tests.go.gomod.zipcorpus.case import A_GO, EVIL, EVIL_GO, GO_MOD, GOOD, MODULE, PREFIX, ZIP64_MARKER, ZipCase
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def endings() -> Iterator[Case]:
+def endings() -> Iterator[ZipCase]:
     whole = make_module_zip(MODULE, {"go.mod": GO_MOD.content, "a.go": GOOD})
     evil = make_module_zip(MODULE, {"go.mod": GO_MOD.content, "a.go": EVIL})
     both = [GO_MOD, A_GO]
@@ -21,35 +21,37 @@ def endings() -> Iterator[Case]:
     end = "no end record"
     behind = "contains a zip signature"
     outside = "data before the archive"
-    yield Case("no-bytes", b"", "too short")
-    yield Case("not-a-zip", b"<html>sign in</html>" * 9, end)
-    yield Case("cut-by-one", whole[:-1], end)
-    yield Case("cut-in-directory", whole[:-60], end)
-    yield Case("cut-in-content", whole[:70], end)
-    yield Case("first-byte-lost", whole[1:], outside)
-    yield Case("locator-without-its-start", b"PK\6\7" + craft_zip([]), outside)
-    yield Case("comment-cut-off", craft_zip(both, ArchiveDefects(comment=b"hello"))[:-1], "truncated archive comment")
-    yield Case("comment-with-local-header", craft_zip(both, ArchiveDefects(comment=evil[:90])), behind)
-    yield Case("comment-ends-in-a-signature", craft_zip(both, ArchiveDefects(comment=b"PK\5\6")), end)
-    yield Case("trailing-directory", whole + evil[evil.index(b"PK\1\2") : -22], behind)
-    yield Case("trailing-bytes-without-end", whole + bytes(65 << 10), end)
-    yield Case("comment-with-end-record", craft_zip(both, ArchiveDefects(comment=craft_zip([])[:22])), outside)
-    yield Case("comment-with-whole-zip", craft_zip(both, ArchiveDefects(comment=evil)), outside)
-    yield Case("two-zips-in-a-row", whole + evil, outside)
-    yield Case("end-record-twice", whole + whole[-22:], outside)
-    yield Case("prefix", craft_zip(both, ArchiveDefects(before=b"#!/bin/sh\n")), outside)
-    yield Case("prefix-in-first-gap", craft_zip([replace(GO_MOD, before=b"#!/bin/sh\n"), A_GO]), "leave a gap")
-    yield Case(
+    yield ZipCase("no-bytes", b"", "too short")
+    yield ZipCase("not-a-zip", b"<html>sign in</html>" * 9, end)
+    yield ZipCase("cut-by-one", whole[:-1], end)
+    yield ZipCase("cut-in-directory", whole[:-60], end)
+    yield ZipCase("cut-in-content", whole[:70], end)
+    yield ZipCase("first-byte-lost", whole[1:], outside)
+    yield ZipCase("locator-without-its-start", b"PK\6\7" + craft_zip([]), outside)
+    yield ZipCase(
+        "comment-cut-off", craft_zip(both, ArchiveDefects(comment=b"hello"))[:-1], "truncated archive comment"
+    )
+    yield ZipCase("comment-with-local-header", craft_zip(both, ArchiveDefects(comment=evil[:90])), behind)
+    yield ZipCase("comment-ends-in-a-signature", craft_zip(both, ArchiveDefects(comment=b"PK\5\6")), end)
+    yield ZipCase("trailing-directory", whole + evil[evil.index(b"PK\1\2") : -22], behind)
+    yield ZipCase("trailing-bytes-without-end", whole + bytes(65 << 10), end)
+    yield ZipCase("comment-with-end-record", craft_zip(both, ArchiveDefects(comment=craft_zip([])[:22])), outside)
+    yield ZipCase("comment-with-whole-zip", craft_zip(both, ArchiveDefects(comment=evil)), outside)
+    yield ZipCase("two-zips-in-a-row", whole + evil, outside)
+    yield ZipCase("end-record-twice", whole + whole[-22:], outside)
+    yield ZipCase("prefix", craft_zip(both, ArchiveDefects(before=b"#!/bin/sh\n")), outside)
+    yield ZipCase("prefix-in-first-gap", craft_zip([replace(GO_MOD, before=b"#!/bin/sh\n"), A_GO]), "leave a gap")
+    yield ZipCase(
         "gap-before-directory",
         craft_zip(both, ArchiveDefects(before_directory=b"gap")),
         "the last entry and the central directory",
     )
-    yield Case("gap-after-directory", craft_zip(both, ArchiveDefects(after_directory=b"gap")), outside)
-    yield Case("directory-offset-low", craft_zip(both, ArchiveDefects(shift=-1)), outside)
-    yield Case("directory-offset-high", craft_zip(both, ArchiveDefects(shift=1)), outside)
-    yield Case("too-few-counted", craft_zip(both, ArchiveDefects(count=1)), "longer than its entries")
-    yield Case("too-many-counted", craft_zip(both, ArchiveDefects(count=3)), "shorter than its entries")
-    yield Case(
+    yield ZipCase("gap-after-directory", craft_zip(both, ArchiveDefects(after_directory=b"gap")), outside)
+    yield ZipCase("directory-offset-low", craft_zip(both, ArchiveDefects(shift=-1)), outside)
+    yield ZipCase("directory-offset-high", craft_zip(both, ArchiveDefects(shift=1)), outside)
+    yield ZipCase("too-few-counted", craft_zip(both, ArchiveDefects(count=1)), "longer than its entries")
+    yield ZipCase("too-many-counted", craft_zip(both, ArchiveDefects(count=3)), "shorter than its entries")
+    yield ZipCase(
         "count-modulo-65536", craft_zip(both, ArchiveDefects(count=2 + 65536, zip64=True)), "shorter than its entries"
     )
     deferring = craft_zip(both, ArchiveDefects(zip64=True))
@@ -60,16 +62,16 @@ def endings() -> Iterator[Case]:
         ("offset-differs", (*count, length, 7), "does not match the zip64 end record"),
         ("for-the-length-alone", (*count, ZIP64_MARKER, offset), "for the directory size only"),
     ):
-        yield Case(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *fields, 0), reason)
-    yield Case("zip64-locator-elsewhere", craft_zip(both, ArchiveDefects(zip64=True, locator=0)), "zip64 locator")
-    yield Case("several-disks", whole[:-18] + b"\1" + whole[-17:], "multi-disk")
+        yield ZipCase(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *fields, 0), reason)
+    yield ZipCase("zip64-locator-elsewhere", craft_zip(both, ArchiveDefects(zip64=True, locator=0)), "zip64 locator")
+    yield ZipCase("several-disks", whole[:-18] + b"\1" + whole[-17:], "multi-disk")
     hidden = craft_zip([replace(EVIL_GO, before=whole[:-22])], ArchiveDefects(before_directory=b""))
-    yield Case("second-archive-before-the-directory", hidden, "leave a gap")
+    yield ZipCase("second-archive-before-the-directory", hidden, "leave a gap")
 
 
-def directories() -> Iterator[Case]:
-    def refused(label: str, reason: str, /, **central: int | bytes) -> Case:
-        return Case(label, craft_zip([GO_MOD, replace(A_GO, central=central)]), reason)
+def directories() -> Iterator[ZipCase]:
+    def refused(label: str, reason: str, /, **central: int | bytes) -> ZipCase:
+        return ZipCase(label, craft_zip([GO_MOD, replace(A_GO, central=central)]), reason)
 
     both_flags: dict[str, int | bytes]
     for name, flags, reason in (
@@ -79,9 +81,9 @@ def directories() -> Iterator[Case]:
         ("patched", 0x28, "flags 0x0028"),
     ):
         both_flags = {"flags": flags}
-        yield Case(name, craft_zip([replace(A_GO, local=both_flags, central=both_flags)]), reason)
+        yield ZipCase(name, craft_zip([replace(A_GO, local=both_flags, central=both_flags)]), reason)
     for method in (1, 9, 12, 14, 93, 99):
-        yield Case(
+        yield ZipCase(
             f"method-{method}", craft_zip([CraftedEntry(PREFIX + b"a.go", GOOD, method=method)]), f"method {method}"
         )
     yield refused("entry-on-other-disk", "multi-disk", disk=1)
@@ -117,13 +119,13 @@ def directories() -> Iterator[Case]:
     start = good.index(b"PK\x01\x02")
     length = (len(good) - 22 - start) // 2
     swapped = good[:start] + good[start + length : -22] + good[start : start + length] + good[-22:]
-    yield Case("directory-in-another-order", swapped, "not in central directory order")
+    yield ZipCase("directory-in-another-order", swapped, "not in central directory order")
     one_listed = good[:start] + good[start : start + length] + pack(
         "<4s4H2IH", b"PK\x05\x06", 0, 0, 1, 1, length, start, 0
     )  # fmt: skip
-    yield Case("entry-not-in-the-directory", one_listed, "the last entry and the central directory")
+    yield ZipCase("entry-not-in-the-directory", one_listed, "the last entry and the central directory")
     for name, at, replacement in (("signature-wrong", 0, b"PK\1\1"), ("name-runs-over-the-end", 28, b"\xff\xff")):
         patched = good[: start + length + at] + replacement + good[start + length + at + len(replacement) :]
-        yield Case(f"directory-{name}", patched, "malformed central directory header")
+        yield ZipCase(f"directory-{name}", patched, "malformed central directory header")
     twice = [CraftedEntry(PREFIX + b"a", GOOD), CraftedEntry(PREFIX + b"b", GOOD, central={"offset": 0})]
-    yield Case("two-names-for-one-content", craft_zip(twice), "overlap")
+    yield ZipCase("two-names-for-one-content", craft_zip(twice), "overlap")
