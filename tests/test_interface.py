@@ -26,7 +26,7 @@ from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.command_tree import ALL_COMMANDS
 from tests.cli.conftest import home  # noqa: F401 (a fixture)
-from tests.cli.world import COLOR, GREET, NEWER, World, read_until
+from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox, read_until
 
 LISTED = Path(__file__).with_name("interface.txt")
 ENUMS = {
@@ -82,13 +82,13 @@ def keys_of(value, path):
 class Recorder:
     """Runs commands and HTTP requests against real nodes, and records the parts of their results that are stable."""
 
-    def __init__(self, world):
-        self.world = world
+    def __init__(self, sandbox):
+        self.sandbox = sandbox
         self.lines = set()
 
     def env(self, node):
         return {
-            "P2PMODS_DATA": str(self.world.home / node),
+            "P2PMODS_DATA": str(self.sandbox.home / node),
             "P2PMODS_MESH": "on",
             "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
             "P2PMODS_SWARM": f"office:{'5a' * 32}",
@@ -96,20 +96,20 @@ class Recorder:
             "P2PMODS_UPLOAD_LIMIT": "off",
             "P2PMODS_METERED": "false",
             "GOPRIVATE": "corp.example",
-            "GOENV": str(self.world.home / "go.env"),
+            "GOENV": str(self.sandbox.home / "go.env"),
             "GOPROXY": "",
         }
 
     async def run(self, name, *arguments, case="", node="a"):
         """Run a command. `name` is its fixed words, and `case` distinguishes runs that should end differently."""
-        ended = await self.world.p2pmods(*name.split(), *arguments, **self.env(node))
+        ended = await self.sandbox.p2pmods(*name.split(), *arguments, **self.env(node))
         self.lines.add(f"exit {name}{f' ({case})' if case else ''} = {ended.status}")
         if "--json" in arguments and ended.out:
             self.lines.update(keys_of(json.loads(ended.out), f"{name}: "))
         return ended
 
     async def request(self, method, route, **options):
-        node = json.loads((self.world.home / "a" / "node.json").read_text())
+        node = json.loads((self.sandbox.home / "a" / "node.json").read_text())
         self.lines.update(keys_of(node, "node.json: "))
         headers = {"Authorization": f"Bearer {node['token']}"}
         async with httpx.AsyncClient(
@@ -121,14 +121,14 @@ class Recorder:
 
 
 async def record_modules(recorder):
-    world, run = recorder.world, recorder.run
-    project = world.project(GREET)
+    sandbox, run = recorder.sandbox, recorder.run
+    project = sandbox.project(GREET)
     (project / "main.go").write_text('package main\n\nimport _ "example.com/greet"\n\nfunc main() {}\n')
     await run("check", project, "--json", case="a module is missing")
     await run("get", project, "--json", node="b")
-    world.upstream.remove(GREET)  # so that only the peer can supply it
+    sandbox.upstream.remove(GREET)  # so that only the peer can supply it
     await run("get", project, "--json")
-    world.add(GREET)
+    sandbox.add(GREET)
     await run("check", project, "--json")
     await run("get", "example.com/absent@v1.0.0", "--json", case="no such module")
     await run("run", "--", "go", "mod", "download", "example.com/absent@v1.0.0", case="go fails")
@@ -137,21 +137,21 @@ async def record_modules(recorder):
     await run("why", str(GREET), "--json")
     await run("why", GREET.path, "--json")
     await run("verify", "--all", "--json")
-    (world.home / "usb").mkdir()
-    await run("export", world.home / "usb", project)
-    await run("import", world.home / "usb")
-    (world.home / "greet.zip").write_bytes(make_module_zip(GREET, {"go.mod": b"module example.com/greet\n"}))
-    await run("hash", world.home / "greet.zip", "--json")
-    (world.home / "lib").mkdir()
-    (world.home / "lib" / "go.mod").write_text("module corp.example/lib\n")
-    await run("publish", "v1.0.0", world.home / "lib", "--json")
+    (sandbox.home / "usb").mkdir()
+    await run("export", sandbox.home / "usb", project)
+    await run("import", sandbox.home / "usb")
+    (sandbox.home / "greet.zip").write_bytes(make_module_zip(GREET, {"go.mod": b"module example.com/greet\n"}))
+    await run("hash", sandbox.home / "greet.zip", "--json")
+    (sandbox.home / "lib").mkdir()
+    (sandbox.home / "lib" / "go.mod").write_text("module corp.example/lib\n")
+    await run("publish", "v1.0.0", sandbox.home / "lib", "--json")
 
 
 async def record_alarms(recorder):
-    world, run = recorder.world, recorder.run
-    world.upstream.add(NEWER, make_module_zip(NEWER, {"go.mod": b"module example.com/greet\n"}))
+    sandbox, run = recorder.sandbox, recorder.run
+    sandbox.upstream.add(NEWER, make_module_zip(NEWER, {"go.mod": b"module example.com/greet\n"}))
     await run("get", str(NEWER), "--json", case="checksum mismatch")
-    world.upstream.fault("v2.3.1.zip", upstream_faults.status(403, MALWARE))
+    sandbox.upstream.fault("v2.3.1.zip", upstream_faults.status(403, MALWARE))
     await run("get", str(COLOR), "--json", case="withdrawn")
     for module in (NEWER, COLOR):
         await run("why", str(module), "--json")
@@ -237,13 +237,13 @@ async def record_stopped_node(recorder):
 async def test_the_public_interface_matches_the_checked_in_list(home, monkeypatch):  # noqa: F811
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):  # `doctor` has a check for each one that is set
         monkeypatch.delenv(name, raising=False)
-    world = World(home)
-    recorder = Recorder(world)
-    async with world.upstream.running():
-        with world.started("up", **recorder.env("b")) as second:
+    sandbox = Sandbox(home)
+    recorder = Recorder(sandbox)
+    async with sandbox.upstream.running():
+        with sandbox.started("up", **recorder.env("b")) as second:
             await trio.to_thread.run_sync(read_until, second, "ready ")
             peer = json.loads((home / "b" / "node.json").read_text())["peer"]
-            with world.started("up", "--peer", peer, **recorder.env("a")) as first:
+            with sandbox.started("up", "--peer", peer, **recorder.env("a")) as first:
                 ready = (await trio.to_thread.run_sync(read_until, first, "ready "))[-1]
                 recorder.lines.add(f"stdout up = {re.sub(r'[0-9]+$', 'PORT', ready)}")
                 for record in (record_modules, record_alarms, record_swarms, record_routes, record_stopped_node):

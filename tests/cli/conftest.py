@@ -6,13 +6,19 @@ import os
 import shutil
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
 from p2pmods.cli import listen_port
 from p2pmods.cli.service import lingering
 from p2pmods.go.gocmd.run_go import find_go
+from tests.cli.sandbox import Sandbox
+from tests.cli.thread_nodes import let_thread_nodes_stop_themselves, start_nodes_in_threads, stop_thread_nodes
 from tests.scripts import script
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
 
 ROOT = Path(__file__).parents[2]
 
@@ -31,6 +37,8 @@ def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: 
     monkeypatch.setenv("APPDATA", str(home / "roaming"))
     # Otherwise platformdirs queries Windows.
     monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(home / "local"))
+    # In an empty GOCACHE, `go` would index and compile the standard library again for each test.
+    monkeypatch.setenv("GOCACHE", str(tmp_path_factory.getbasetemp() / "go-build"))
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     if os.name == "nt":  # Keep tests from removing the developer's own scheduled task.
         schtasks = script(tmp_path_factory.getbasetemp() / "system" / "schtasks", "sys.exit(1)")
@@ -41,6 +49,29 @@ def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: 
     monkeypatch.setattr(lingering, "LINGER_DIRECTORY", tmp_path / "linger")
     monkeypatch.setattr(listen_port, "is_only_user", lambda _account: True)
     return home
+
+
+@pytest.fixture(autouse=True)
+def _thread_nodes(request: pytest.FixtureRequest, home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Run the nodes that commands start in threads, unless the test uses the `node_processes` fixture."""
+    let_thread_nodes_stop_themselves(monkeypatch)
+    if "node_processes" not in request.fixturenames:
+        start_nodes_in_threads(monkeypatch)
+    yield
+    stop_thread_nodes()
+
+
+@pytest.fixture
+def node_processes() -> None:
+    """Let commands start their nodes in new processes, as they do for users."""
+
+
+@pytest.fixture
+async def sandbox(home: Path) -> AsyncIterator[Sandbox]:
+    """A sandbox whose upstream is serving."""
+    sandbox = Sandbox(home)
+    async with sandbox.upstream.running():
+        yield sandbox
 
 
 @pytest.fixture

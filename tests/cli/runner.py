@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.system.programs import invocation
 from p2pmods.cli.main import run
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
 COMMAND_TIMEOUT = 60.0
@@ -50,7 +51,8 @@ def p2pmods_in_process(
 ) -> CommandResult:
     """Run a command in this process, because starting Python takes longer than most commands do.
 
-    This suits commands that only query and print. Any thread may call it, but only one at a time.
+    This suits all tests but those of signals, terminals and a running `up`. Any thread may call it, but only one at
+    a time.
     """
     out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", newline="\n", write_through=True) for _ in range(2))
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(out), redirect_stderr(err):
@@ -58,9 +60,37 @@ def p2pmods_in_process(
             patch.setenv(name, value)
         if cwd is not None:
             patch.chdir(cwd)
+        patch.setattr("p2pmods.cli.commands.building.run.execute", _execute_and_capture)
         status = run([str(argument) for argument in arguments])
     out_text, err_text = (stream.buffer.getvalue().decode() for stream in (out, err))  # type: ignore[attr-defined]
     return CommandResult(status, out_text, err_text)
+
+
+def _execute_and_capture(program: str, command: Sequence[str], environ: Mapping[str, str], _on_signal: object) -> int:
+    """Run the command of `p2pmods run` with the redirected streams. Only the main thread could forward signals."""
+    done = subprocess.run(
+        invocation([program, *command[1:]], environ),
+        env=environ,
+        capture_output=True,
+        stdin=subprocess.DEVNULL,
+        timeout=COMMAND_TIMEOUT,
+        check=False,
+    )
+    for stream, output in ((sys.stdout, done.stdout), (sys.stderr, done.stderr)):
+        stream.write(output.decode().replace(os.linesep, "\n"))
+    return done.returncode
+
+
+class FakeTerminal(io.StringIO):
+    """A text stream that claims to be a terminal."""
+
+    def isatty(self) -> bool:
+        return True
+
+
+def answer(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    """Type `text` at the prompts of the next commands in this process."""
+    monkeypatch.setattr(sys, "stdin", FakeTerminal(text))
 
 
 def is_one_error(text: str) -> bool:

@@ -18,7 +18,7 @@ from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, parse_invite
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import World
+from tests.cli.sandbox import Sandbox
 from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
@@ -239,13 +239,13 @@ def test_leaving_keeps_the_patterns_of_a_team_that_a_broken_setting_may_name(go:
 async def test_setup_reports_fallback_proxies_that_do_not_serve_the_checksum_database(
     go: Go, home: Path, goproxy: str, gosumdb: str, flags: list[str], is_reported: bool
 ) -> None:
-    world = World(home)
-    async with world.upstream.running():
-        key = world.env["GOSUMDB"].split()[0]
-        names = {"proxy": world.upstream.url, "directory": home.as_uri(), "key": key}
+    sandbox = Sandbox(home)
+    async with sandbox.upstream.running():
+        key = sandbox.env["GOSUMDB"].split()[0]
+        names = {"proxy": sandbox.upstream.url, "directory": home.as_uri(), "key": key}
         go.file.write_text(f"GOPROXY={goproxy.format(**names)}\n")
         env = {"GOENV": str(go.file), "GOPROXY": "", "P2PMODS_LISTEN": "127.0.0.1:9"}
-        done = await world.p2pmods("setup", *flags, **env, GOSUMDB=gosumdb.format(**names) or key)
+        done = await sandbox.p2pmods("setup", *flags, **env, GOSUMDB=gosumdb.format(**names) or key)
     assert (done.status, "does not serve the checksum database" in done.out) == (0, is_reported), done
     assert go.values["GOPROXY"].endswith("direct") == goproxy.endswith("direct")
 

@@ -17,14 +17,14 @@ from p2pmods.cli.service import lifecycle, lingering
 from p2pmods.cli.service.managers import Background, Systemd
 from p2pmods.cli.service.settings import ServiceSettings, saved_settings, write_settings
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import World
-from tests.scripts import script
+from tests.cli.sandbox import Sandbox
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="systemd")]
 
+SYSTEMCTL = '#!/bin/sh\ncase "$*" in *is-active*) exit 1; esac\n'
 # Like the real one, it knows a user who is logged out only if that user lingers.
 LOGINCTL = """#!/bin/sh
 [ "$1" = show-user ] && {{ [ -e "{directory}/$2" ] && echo Linger=yes; exit; }}
@@ -39,9 +39,10 @@ def linger(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """The file that exists while the user lingers. The service is installed, but its node is stopped."""
     programs, directory, account = home / "bin", lingering.LINGER_DIRECTORY, own_account()
     directory.mkdir()
-    script(programs / "systemctl", "sys.exit('is-active' in sys.argv)")
-    (programs / "loginctl").write_text(LOGINCTL.format(directory=directory))
-    (programs / "loginctl").chmod(0o700)
+    programs.mkdir()
+    for name, text in (("systemctl", SYSTEMCTL), ("loginctl", LOGINCTL.format(directory=directory))):
+        (programs / name).write_text(text)
+        (programs / name).chmod(0o700)
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
     monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -122,21 +123,21 @@ async def test_lingering_is_a_step_of_the_plan_and_follows_on_and_off(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Systemd, "restart", start_node)
-    world, follow = World(home), lingering.follow_lingering
-    async with world.upstream.running():
+    sandbox, follow = Sandbox(home), lingering.follow_lingering
+    async with sandbox.upstream.running():
         env = {"GOENV": str(home / "goenv"), "GOPROXY": "", "HTTPS_PROXY": "http://127.0.0.1:9"}
         env |= {"P2PMODS_LISTEN": os.environ["P2PMODS_LISTEN"], "P2PMODS_MESH": "on"}
         env |= {"P2PMODS_PEER_LISTEN": "127.0.0.1:0"}
         create = ("init", "office", "--private", "git.corp.example", "--yes")
-        assert "Enable lingering" not in (await world.p2pmods("init", "office", "--yes", **env)).out
+        assert "Enable lingering" not in (await sandbox.p2pmods("init", "office", "--yes", **env)).out
         with monkeypatch.context() as patch:
             patch.setattr(init.lingering, "follow_lingering", interrupt)
-            assert (await world.p2pmods(*create, **env)).status != 0
+            assert (await sandbox.p2pmods(*create, **env)).status != 0
         assert not linger.exists()
         for command, lingers in ((create, True), (("off",), False), (("on",), True)):
-            done = await world.p2pmods(*command, **env)
+            done = await sandbox.p2pmods(*command, **env)
             assert (done.status, linger.exists()) == (0, lingers), done
             assert ("- Enable lingering" in " ".join(done.out.split())) == (command == create)
-        assert "Enable lingering" not in (await world.p2pmods(*create, **env)).out
-        await world.p2pmods("swarm", "leave", "office", **env)
+        assert "Enable lingering" not in (await sandbox.p2pmods(*create, **env)).out
+        await sandbox.p2pmods("swarm", "leave", "office", **env)
         assert not linger.exists()

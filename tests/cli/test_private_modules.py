@@ -13,7 +13,7 @@ import trio
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.go.gomod.module import ModuleVersion
 from simulations.virtual.git_repos import GitHost
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, read_until
 from tests.scripts import require_git
 
 if TYPE_CHECKING:
@@ -29,10 +29,10 @@ SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")
 class Office:
     """A running node that has neither the Git settings nor the private patterns, and a shell that has both."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox = sandbox
         require_git()
-        self.host = GitHost(world.home / "host")
+        self.host = GitHost(sandbox.home / "host")
         files = {"go.mod": f"module {SECRET.path}\n\ngo 1.21\n", "secret.go": "package secret\n"}
         self.host.commit(SECRET.path, files, SECRET.version)
         self.node = {
@@ -42,11 +42,11 @@ class Office:
             "HTTPS_PROXY": "http://127.0.0.1:9",  # Keep all requests on this machine.
         }
         self.shell = {"GOPRIVATE": SECRET.path, **self.host.extra_env}
-        self.project = world.project(SECRET, sums=False)
+        self.project = sandbox.project(SECRET, sums=False)
         (self.project / "main.go").write_text(f'package main\n\nimport _ "{SECRET.path}"\n\nfunc main() {{}}\n')
 
     async def run(self, *arguments: str, **shell: str) -> CommandResult:
-        return await self.world.p2pmods(*arguments, cwd=self.project, **{**self.node, **self.shell, **shell})
+        return await self.sandbox.p2pmods(*arguments, cwd=self.project, **{**self.node, **self.shell, **shell})
 
     async def create_team(self, patterns: str) -> None:
         created = await self.run("swarm", "create", "team", "--private", patterns)
@@ -54,17 +54,22 @@ class Office:
 
 
 @pytest.fixture
-async def office(home: Path, go_command: Path) -> AsyncIterator[Office]:
-    world = World(home)
-    async with world.upstream.running():
-        office = Office(world)
-        with world.started("up", **office.node) as process:
+async def office(sandbox: Sandbox, go_command: Path, request: pytest.FixtureRequest) -> AsyncIterator[Office]:
+    office = Office(sandbox)
+    if (
+        "node_processes" in request.fixturenames
+    ):  # Only such a node cannot find the shell's variables in `os.environ`.
+        with sandbox.started("up", **office.node) as process:
             await trio.to_thread.run_sync(read_until, process, "ready ")
             yield office
-        assert not any("secret" in path for path in world.upstream.requests)
+    else:
+        with sandbox.node(**office.node):
+            yield office
+    assert not any("secret" in path for path in sandbox.upstream.requests)
 
 
 @pytest.mark.go
+@pytest.mark.usefixtures("node_processes")
 async def test_module_that_a_team_shares_goes_through_the_node_without_setup(office: Office) -> None:
     download = ("run", "--fresh", "--", "go", "mod", "download", str(SECRET))
     bypassed = await office.run(*download)
@@ -80,7 +85,7 @@ async def test_module_that_a_team_shares_goes_through_the_node_without_setup(off
 @pytest.mark.go
 async def test_user_without_access_sees_the_git_error(office: Office) -> None:
     await office.create_team(SECRET.path)
-    elsewhere = f"url.file://{office.world.home}/elsewhere/.insteadOf"
+    elsewhere = f"url.file://{office.sandbox.home}/elsewhere/.insteadOf"
     denied = await office.run("run", "--", "go", "mod", "download", str(SECRET), GIT_CONFIG_KEY_0=elsewhere)
     assert denied.status == 1
     _, _, report = denied.err.partition(f"p2pmods: cannot download {SECRET}: not found")
@@ -88,6 +93,7 @@ async def test_user_without_access_sees_the_git_error(office: Office) -> None:
 
 
 @pytest.mark.go
+@pytest.mark.usefixtures("node_processes")
 async def test_get_fetches_the_private_modules_of_a_project(office: Office) -> None:
     got = await office.run("get")
     assert got.status == 0, got
@@ -121,24 +127,24 @@ async def test_run_sets_gonoproxy_and_gonosumdb_for_team_patterns(
 async def test_private_path_reaches_no_proxy_after_setup_even_if_the_node_is_down(
     home: Path, go_command: Path
 ) -> None:
-    world = World(home)
+    sandbox = Sandbox(home)
     require_git()
     host = GitHost(home / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
-    settings = {name: value for name, value in world.env.items() if name not in ("GOPROXY", "GOENV")}
+    settings = {name: value for name, value in sandbox.env.items() if name not in ("GOPROXY", "GOENV")}
     off = {"GOENV": str(home / "goenv"), "P2PMODS_LISTEN": "127.0.0.1:9"}
     env = {**os.environ, **settings, **host.extra_env, **off}
 
     async def run(*command: str | Path) -> None:
         await trio.run_process([str(word) for word in command], env=env, cwd=home, capture_stdout=True)
 
-    async with world.upstream.running():
-        await run(go_command, "env", "-w", f"GOPROXY={world.upstream.url}", f"GOPRIVATE={SECRET.path}")
+    async with sandbox.upstream.running():
+        await run(go_command, "env", "-w", f"GOPROXY={sandbox.upstream.url}", f"GOPRIVATE={SECRET.path}")
         await run(sys.executable, "-m", "p2pmods", "setup")
         await run(go_command, "mod", "download", str(SECRET), str(GREET))
         assert "GOPROXY=http://127.0.0.1:9/with-fallback|" in (home / "goenv").read_text()
-        assert world.upstream.requests
-        assert not any("secret" in path for path in world.upstream.requests)
+        assert sandbox.upstream.requests
+        assert not any("secret" in path for path in sandbox.upstream.requests)
 
 
 async def test_environment_with_unusual_bytes_is_accepted(office: Office) -> None:
@@ -148,9 +154,9 @@ async def test_environment_with_unusual_bytes_is_accepted(office: Office) -> Non
 
 async def set_up(office: Office, *flags: str) -> str:
     """Run `setup` with GOPROXY taken from Go's env file from now on, and return that file's contents."""
-    node, file = read_node_file(office.world.data), office.world.home / "goenv"
+    node, file = read_node_file(office.sandbox.data), office.sandbox.home / "goenv"
     if not file.exists():
-        file.write_text(f"GOPROXY={office.world.upstream.url}\n")
+        file.write_text(f"GOPROXY={office.sandbox.upstream.url}\n")
     office.shell |= {"GOPROXY": "", "GOENV": str(file), "P2PMODS_LISTEN": node.api.removeprefix("http://")}
     done = await office.run("setup", *flags)
     assert done.status == 0, done
@@ -168,7 +174,7 @@ async def test_plain_go_gets_private_modules_through_the_node_only_in_strict_mod
 ) -> None:
     await set_up(office, *flags)
     await office.create_team(shared)
-    env = {**os.environ, **office.world.env, **office.shell}
+    env = {**os.environ, **office.sandbox.env, **office.shell}
     await trio.run_process(["go", "get", str(SECRET)], env=env, cwd=office.project)
     assert json.loads((await office.run("status", "--json")).out)["held"]["modules"] == len(flags)
 
@@ -183,7 +189,7 @@ async def test_gonoproxy_is_set_only_while_the_node_is_the_only_proxy(office: Of
         assert "GONOPROXY" not in await set_up(office, *flags)
     await set_up(office, "--strict")
     assert "GONOPROXY" not in (await office.run("doctor")).out
-    assert "go env -u GONOPROXY" in (await office.run("doctor", GOPROXY=office.world.upstream.url)).out
+    assert "go env -u GONOPROXY" in (await office.run("doctor", GOPROXY=office.sandbox.upstream.url)).out
     assert "go env -u GONOPROXY" in (await office.run("swarm", "leave", "team")).out
 
 

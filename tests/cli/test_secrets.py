@@ -12,7 +12,7 @@ import trio
 
 from tests.cli.commands.machine.test_setup import go_env
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, read_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -104,25 +104,25 @@ def test_a_refused_setting_is_quoted_without_its_password(value: str) -> None:
 
 
 async def test_node_neither_prints_nor_stores_the_secrets_of_its_upstream(home: Path) -> None:
-    world = World(home)
-    async with world.upstream.running():
+    sandbox = Sandbox(home)
+    async with sandbox.upstream.running():
         signed, with_password = (
-            f"{world.upstream.url}?sig=abc123",
-            world.upstream.url.replace("http://", "https://ada:hunter2@"),
+            f"{sandbox.upstream.url}?sig=abc123",
+            sandbox.upstream.url.replace("http://", "https://ada:hunter2@"),
         )
         env = {"P2PMODS_UPSTREAM": f"{signed}|{with_password}"}
-        with world.started("up", **env) as process:
+        with sandbox.started("up", **env) as process:
             output = await trio.to_thread.run_sync(read_until, process, "ready ")
             for command in (
                 *(["get", GREET], ["get", "example.com/nowhere@v1.0.0"], ["why", GREET, "--json"]),
                 *(["status", "--verbose"], ["status", "--json"], ["doctor", "--json"], ["config", "--json"]),
             ):
-                result = await world.p2pmods(*map(str, command), **env)
+                result = await sandbox.p2pmods(*map(str, command), **env)
                 output += result.out, result.err
             process.terminate()
             output += process.communicate(timeout=30)
     assert GREET.path in "".join(output)
     assert "127.0.0.1" in "".join(output)
     assert [text for text in output if "abc123" in text or "hunter2" in text] == []
-    written = {path: path.read_bytes() for path in world.data.rglob("*") if path.is_file()}
+    written = {path: path.read_bytes() for path in sandbox.data.rglob("*") if path.is_file()}
     assert [path for path, data in written.items() if b"abc123" in data or b"hunter2" in data] == []

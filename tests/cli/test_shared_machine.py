@@ -28,7 +28,7 @@ DEFAULT_URL = "http://127.0.0.1:3070"
 EARLIER_SETUP = SetupRecord(DEFAULT_URL, f"{DEFAULT_URL}/token", None, "direct", "token")
 
 
-class Machine:
+class SharedHost:
     """A password file, home directories, and the ports on which the nodes of logged-in users listen."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -62,12 +62,12 @@ class Machine:
 
 
 @pytest.fixture
-def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
-    return Machine(tmp_path, monkeypatch)
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SharedHost:
+    return SharedHost(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_order_of_new_accounts_setups_and_logouts_gives_two_users_one_port(machine: Machine, seed: int) -> None:
+def test_no_order_of_new_accounts_setups_and_logouts_gives_two_users_one_port(machine: SharedHost, seed: int) -> None:
     random = Random(seed)
     uids = random.sample([*range(1000, 1010), 998, 70_123], 5)
     waiting: list[Account] = []
@@ -96,14 +96,14 @@ def test_no_order_of_new_accounts_setups_and_logouts_gives_two_users_one_port(ma
 
 
 @pytest.mark.parametrize("caller", [Caller.SETUP, Caller.FOREGROUND])
-def test_only_a_single_user_gets_the_default_port(machine: Machine, caller: Caller) -> None:
+def test_only_a_single_user_gets_the_default_port(machine: SharedHost, caller: Caller) -> None:
     assert machine.port_of(Account(0, "root", machine.root), caller) == 3070
     assert machine.port_of(machine.add(1000), caller) == 3070
     assert machine.port_of(machine.add(1001), caller) == 21001
 
 
 @pytest.mark.parametrize("passwd", [None, b"+\n", b"a:x:b:c:d:e:f\n", b"\xff" * (2 << 20)], ids=range(4))
-def test_accounts_that_cannot_be_read_count_as_other_users(machine: Machine, passwd: bytes | None) -> None:
+def test_accounts_that_cannot_be_read_count_as_other_users(machine: SharedHost, passwd: bytes | None) -> None:
     ada = machine.add(1000)
     machine.passwd.unlink()
     if passwd is not None:
@@ -112,7 +112,7 @@ def test_accounts_that_cannot_be_read_count_as_other_users(machine: Machine, pas
 
 
 @pytest.mark.parametrize("sign", ["setup", "off", "service", "goproxy"])
-def test_an_existing_setup_keeps_the_default_port(machine: Machine, sign: str) -> None:
+def test_an_existing_setup_keeps_the_default_port(machine: SharedHost, sign: str) -> None:
     ada, _ = machine.add(1000), machine.add(1001)
     data = machine.become(ada)
     data.mkdir(parents=True)
@@ -127,7 +127,7 @@ def test_an_existing_setup_keeps_the_default_port(machine: Machine, sign: str) -
     assert machine.port_of(ada) == 3070
 
 
-def test_servers_and_ci_jobs_keep_the_default_port_until_they_set_up_go(machine: Machine) -> None:
+def test_servers_and_ci_jobs_keep_the_default_port_until_they_set_up_go(machine: SharedHost) -> None:
     ada, bob, daemon = machine.add(1000), machine.add(1001), machine.add(998)
     assert machine.port_of(daemon, Caller.FOREGROUND) == 3070
     assert machine.port_of(daemon) != 3070

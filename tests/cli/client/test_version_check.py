@@ -8,37 +8,35 @@ import sys
 from typing import TYPE_CHECKING
 
 import pytest
-import trio
 
 from p2pmods import __version__
 from p2pmods.cli.client import version_check
-from tests.cli.world import World, read_until
+from tests.cli.sandbox import Sandbox
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
 async def test_commands_warn_once_about_an_outdated_node(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    world = World(home)
-    async with world.upstream.running():
-        with world.started("up") as process:
-            await trio.to_thread.run_sync(read_until, process, "ready ")
-            assert (await world.p2pmods("status")).err == ""
-            node_file = json.loads((world.data / "node.json").read_text())
+    sandbox = Sandbox(home)
+    async with sandbox.upstream.running():
+        with sandbox.node():
+            assert (await sandbox.p2pmods("status")).err == ""
+            node_file = json.loads((sandbox.data / "node.json").read_text())
             del node_file["version"]  # Version 0.1.0 did not record it.
-            (world.data / "node.json").write_text(json.dumps(node_file))
+            (sandbox.data / "node.json").write_text(json.dumps(node_file))
             monkeypatch.setattr(version_check, "installed_version", lambda: "0.1.20300101000000+g0123456789")
             for command in (["status", "--json"], ["alarms", "--json"], ["config", "--json"]):
-                result = await world.p2pmods(*command)
+                result = await sandbox.p2pmods(*command)
                 warning, hint = result.err.splitlines()
                 assert "the running node (0.1.0) is older than the installed program" in warning
                 assert hint.startswith("hint: ")
                 assert "p2pmods stop`" in hint
                 json.loads(result.out)
-            assert "older" in (await world.p2pmods("service", "status")).err
-            assert (await world.p2pmods("stop")).err == ""
-    (world.data / "node.json").write_text(json.dumps(node_file))
-    assert (await world.p2pmods("status")).err == "", "A node that has exited needs no restart."
+            assert "older" in (await sandbox.p2pmods("service", "status")).err
+            assert (await sandbox.p2pmods("stop")).err == ""
+    (sandbox.data / "node.json").write_text(json.dumps(node_file))
+    assert (await sandbox.p2pmods("status")).err == "", "A node that has exited needs no restart."
 
 
 def test_current_node_causes_no_slow_imports(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
@@ -18,20 +18,19 @@ pytestmark = pytest.mark.posix("ends the node by a signal")
 
 @on_linux
 async def test_get_reports_an_outage_early_and_fails_after_the_first_timeout(home: Path) -> None:
-    world = World(home)
+    sandbox = Sandbox(home)
     with unresponsive_listener() as dead, trio.fail_after(60):
-        project = world.project(GREET)
-        result = await world.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
+        project = sandbox.project(GREET)
+        result = await sandbox.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
     assert result.status == 1
     assert "p2pmods: upstream unreachable, and no peers" in result.err
 
 
 async def test_upstream_is_not_shown_as_online_before_it_is_contacted(home: Path) -> None:
-    world = World(home)
-    async with world.upstream.running():
-        with world.started("up") as node:
-            await trio.to_thread.run_sync(read_until, node, "ready")
-            assert "not contacted yet" in (await world.p2pmods("status", "--verbose")).out
-            assert "not contacted yet" in (await world.p2pmods("doctor")).out
-            assert (await world.p2pmods("get", f"{GREET}")).status == 0
-            assert "online" in (await world.p2pmods("status", "--verbose")).out
+    sandbox = Sandbox(home)
+    async with sandbox.upstream.running():
+        with sandbox.node():
+            assert "not contacted yet" in (await sandbox.p2pmods("status", "--verbose")).out
+            assert "not contacted yet" in (await sandbox.p2pmods("doctor")).out
+            assert (await sandbox.p2pmods("get", f"{GREET}")).status == 0
+            assert "online" in (await sandbox.p2pmods("status", "--verbose")).out

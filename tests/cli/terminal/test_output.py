@@ -10,13 +10,9 @@ from hypothesis import strategies as st
 
 from p2pmods.cli.commands.sharing.peers_offered_pause import format_peers
 from p2pmods.cli.terminal.output import FailureLine, render, wrapped
+from tests.cli.runner import FakeTerminal
 
 NODE = "b5wn2tiphpxfhj7gvtykvzxg7yzhj66h34ba4fsvzpjv4chschlq"
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +24,7 @@ def columns(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_table_row_wraps_below_its_last_column() -> None:
     line = f"        from    peer {NODE}, 2026-11-25 21:24:47"
-    assert render(line, Terminal()).splitlines() == [
+    assert render(line, FakeTerminal()).splitlines() == [
         f"        from    peer {NODE},",
         "                2026-11-25 21:24:47",
     ]
@@ -54,13 +50,13 @@ def test_wrapping_terminates_and_loses_no_word(line: str, width: int) -> None:
 
 def test_failures_are_red_only_on_a_color_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     line = FailureLine("1 ALARM")
-    assert render(line, Terminal()) == "\x1b[31m1 ALARM\x1b[0m"
-    assert render("1 module", Terminal()) == "1 module"
+    assert render(line, FakeTerminal()) == "\x1b[31m1 ALARM\x1b[0m"
+    assert render("1 module", FakeTerminal()) == "1 module"
     assert render(line, io.StringIO()) == "1 ALARM"
     for name, value in (("NO_COLOR", "1"), ("TERM", "dumb")):
         with monkeypatch.context() as patch:
             patch.setenv(name, value)
-            assert render(line, Terminal()) == "1 ALARM"
+            assert render(line, FakeTerminal()) == "1 ALARM"
 
 
 def test_peers_table_fits_the_terminal_width() -> None:

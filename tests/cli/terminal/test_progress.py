@@ -18,10 +18,9 @@ from p2pmods.cli import tempdirs
 from p2pmods.cli.terminal.status_bar import BottomRow
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World
+from tests.cli.sandbox import GREET, Sandbox
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
     from pathlib import Path
 
 pytestmark = pytest.mark.posix("needs a pseudo-terminal")
@@ -31,25 +30,18 @@ REQUEST_MOD = (
 )
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
-class Terminal:
+class TerminalCommand:
     """A `p2pmods` command that runs on a pseudo-terminal."""
 
-    def __init__(self, world: World, *arguments: str) -> None:
+    def __init__(self, sandbox: Sandbox, *arguments: str) -> None:
         import pty
 
         self._primary, secondary = pty.openpty()
         self._output = b""
         self.process = subprocess.Popen(
             [sys.executable, "-m", "p2pmods", *arguments],
-            env={**os.environ, **world.env, "TERM": "xterm"},
-            cwd=world.home,
+            env={**os.environ, **sandbox.env, "TERM": "xterm"},
+            cwd=sandbox.home,
             stdin=secondary,
             stdout=secondary,
             stderr=secondary,
@@ -85,26 +77,26 @@ def _take_terminal() -> None:
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 
 
-async def test_run_shows_what_its_command_waits_for(world: World) -> None:
-    world.upstream.fault("", faults.hang())
-    terminal = Terminal(world, "run", "--", sys.executable, "-c", REQUEST_MOD)
+async def test_run_shows_what_its_command_waits_for(sandbox: Sandbox) -> None:
+    sandbox.upstream.fault("", faults.hang())
+    terminal = TerminalCommand(sandbox, "run", "--", sys.executable, "-c", REQUEST_MOD)
     shown = await trio.to_thread.run_sync(terminal.read_until, f"waiting for {GREET}")
     assert "\x1b[1;23r" in shown, "the last row is reserved"
     assert await trio.to_thread.run_sync(terminal.interrupt) == 128 + signal.SIGTERM
 
 
-async def test_interrupted_command_is_not_reported_as_failed(world: World) -> None:
+async def test_interrupted_command_is_not_reported_as_failed(sandbox: Sandbox) -> None:
     """The command catches the signal and exits with 1, as `go` does."""
     code = "import signal, sys, time; signal.signal(15, lambda *_: sys.exit(1)); print('ready')\n"
     code += "while True: time.sleep(0.1)"  # One long wait would miss a signal that arrives just before it.
-    terminal = Terminal(world, "run", "--", sys.executable, "-c", code)
+    terminal = TerminalCommand(sandbox, "run", "--", sys.executable, "-c", code)
     await trio.to_thread.run_sync(terminal.read_until, "ready")
     assert await trio.to_thread.run_sync(terminal.interrupt) == 1
 
 
-async def test_get_shows_its_progress(world: World) -> None:
-    world.upstream.fault(".zip", faults.hang())
-    terminal = Terminal(world, "get", str(GREET))
+async def test_get_shows_its_progress(sandbox: Sandbox) -> None:
+    sandbox.upstream.fault(".zip", faults.hang())
+    terminal = TerminalCommand(sandbox, "get", str(GREET))
     await trio.to_thread.run_sync(terminal.read_until, "downloading: 0 of 1 module")
     terminal.process.send_signal(signal.SIGTERM)
     assert terminal.process.wait(TIMEOUT) == 128 + signal.SIGTERM
@@ -121,7 +113,7 @@ def test_summary_of_a_fresh_run_is_printed_before_its_cache_is_removed(
         remove(directory)
 
     monkeypatch.setattr(tempdirs, "remove_tree", record_and_remove)
-    env = World(home).env | {"P2PMODS_UPSTREAM": "off"}
+    env = Sandbox(home).env | {"P2PMODS_UPSTREAM": "off"}
     done = p2pmods_in_process("run", "--fresh", "--", sys.executable, "-c", "", env=env)
     assert seen == [done.err] == ["p2pmods: no modules downloaded\n"]
 

@@ -25,6 +25,10 @@ class FakeNode:
         self.served, self.proven_late, self.outlives_command = served, proven_late, outlives_command
         self.requests: list[tuple[str, Any]] = []
 
+    def get(self, _path: str) -> Any:
+        """Answer the progress requests of a command that takes long."""
+        return {}
+
     def post(self, path: str, body: Any) -> Any:
         self.requests.append((path, body))
         return {

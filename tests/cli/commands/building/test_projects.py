@@ -13,9 +13,9 @@ import trio
 from p2pmods.config.joined_swarms import format_invite
 from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import write_files
-from tests.cli.commands.machine.test_init import SECRET, TEAM, impatient, machine  # noqa: F401 - fixtures
+from tests.cli.commands.machine.test_init import SECRET, TEAM
 from tests.cli.runner import is_one_error
-from tests.cli.world import COLOR, GREET, NEWER, World
+from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox
 from tests.polling import wait_until
 from tests.scripts import require_git
 
@@ -29,88 +29,88 @@ async def listed(run):
 
 @pytest.mark.go
 async def test_the_list_is_edited_while_the_node_is_stopped(home):
-    world = World(home)
-    project = world.project(GREET, COLOR)
-    async with world.upstream.running():
-        assert "No projects are known yet" in (await world.p2pmods("projects")).out
-        assert (await world.p2pmods("get", GREET.path + "@v1.0.0")).status == 0
-        assert f"Added {project}." in (await world.p2pmods("projects", "add", project)).out
-        assert "2 files missing" in (await world.p2pmods("projects")).out
-        assert (await world.p2pmods("get", ".", cwd=project)).status == 0
-    assert "1 of 1 project can build offline" in (await world.p2pmods("status")).out
-    assert "only from a running node" in (await world.p2pmods("projects")).out
-    assert str(project) in (await world.p2pmods("why", str(GREET))).out
-    assert (await world.p2pmods("projects", "remove", cwd=project)).status == 0
-    assert (await world.p2pmods("check", cwd=project)).status == 0
-    assert await listed(world.p2pmods) == []
+    sandbox = Sandbox(home)
+    project = sandbox.project(GREET, COLOR)
+    async with sandbox.upstream.running():
+        assert "No projects are known yet" in (await sandbox.p2pmods("projects")).out
+        assert (await sandbox.p2pmods("get", GREET.path + "@v1.0.0")).status == 0
+        assert f"Added {project}." in (await sandbox.p2pmods("projects", "add", project)).out
+        assert "2 files missing" in (await sandbox.p2pmods("projects")).out
+        assert (await sandbox.p2pmods("get", ".", cwd=project)).status == 0
+    assert "1 of 1 project can build offline" in (await sandbox.p2pmods("status")).out
+    assert "only from a running node" in (await sandbox.p2pmods("projects")).out
+    assert str(project) in (await sandbox.p2pmods("why", str(GREET))).out
+    assert (await sandbox.p2pmods("projects", "remove", cwd=project)).status == 0
+    assert (await sandbox.p2pmods("check", cwd=project)).status == 0
+    assert await listed(sandbox.p2pmods) == []
     for action, message in (("add", "is not a directory"), ("remove", "no project is known")):
-        refused = await world.p2pmods("projects", action, home / "none")
+        refused = await sandbox.p2pmods("projects", action, home / "none")
         assert is_one_error(refused.err)
         assert message in refused.err
 
 
-async def readiness(world, project, **env):
+async def readiness(sandbox, project, **env):
     """Return whether `projects`, `status` and `check` call the only project ready, and the output of the first."""
-    table = (await world.p2pmods("projects", **env)).out
-    count = json.loads((await world.p2pmods("status", "--json", **env)).out)["projects"]["ready"]
-    check = await world.p2pmods("check", cwd=project, **env)
+    table = (await sandbox.p2pmods("projects", **env)).out
+    count = json.loads((await sandbox.p2pmods("status", "--json", **env)).out)["projects"]["ready"]
+    check = await sandbox.p2pmods("check", cwd=project, **env)
     return [" ready " in table, count == 1, check.status == 0], table
 
 
 @pytest.mark.go
 async def test_readiness_follows_the_files_of_every_build_at_once(home):
-    world = World(home)
-    project = world.project(GREET)
-    write_files(project, {"tools.mod": (project / "go.mod").read_text(), "tools.sum": world.sums[GREET]})
-    async with world.upstream.running():
-        assert (await world.p2pmods("get", ".", cwd=project, GOFLAGS="-modfile=tools.mod")).status == 0
-        assert (await world.p2pmods("get", ".", cwd=project)).status == 0
-    assert (await readiness(world, project))[0] == [True] * 3
+    sandbox = Sandbox(home)
+    project = sandbox.project(GREET)
+    write_files(project, {"tools.mod": (project / "go.mod").read_text(), "tools.sum": sandbox.sums[GREET]})
+    async with sandbox.upstream.running():
+        assert (await sandbox.p2pmods("get", ".", cwd=project, GOFLAGS="-modfile=tools.mod")).status == 0
+        assert (await sandbox.p2pmods("get", ".", cwd=project)).status == 0
+    assert (await readiness(sandbox, project))[0] == [True] * 3
     tools = f"module example.com/main\ngo 1.21\nrequire {COLOR.path} {COLOR.version}\n"
-    write_files(project, {"tools.mod": tools, "tools.sum": world.sums[COLOR]})
-    assert (await readiness(world, project))[0] == [False] * 3
-    assert "-modfile=tools.mod" in (await world.p2pmods("check", cwd=project)).out
+    write_files(project, {"tools.mod": tools, "tools.sum": sandbox.sums[COLOR]})
+    assert (await readiness(sandbox, project))[0] == [False] * 3
+    assert "-modfile=tools.mod" in (await sandbox.p2pmods("check", cwd=project)).out
     (project / "tools.mod").unlink()
-    assert (await readiness(world, project))[0] == [True] * 3
+    assert (await readiness(sandbox, project))[0] == [True] * 3
     write_files(project, {"go.sum": "=======\n"})
-    verdicts, table = await readiness(world, project)
+    verdicts, table = await readiness(sandbox, project)
     assert (verdicts, "unknown: go.sum" in table) == ([False] * 3, True)
 
 
 @pytest.mark.go
 async def test_only_the_module_cache_counts_for_a_path_that_bypasses_the_node(home):
-    world = World(home)
-    project = world.project(COLOR)
+    sandbox = Sandbox(home)
+    project = sandbox.project(COLOR)
     env = {"GOENV": str(home / "env"), "GOMODCACHE": str(home / "mod"), "CI": ""}
-    async with world.upstream.running():
-        assert (await world.p2pmods("get", ".", cwd=project, **env)).status == 0
+    async with sandbox.upstream.running():
+        assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
     (home / "env").write_text(f"GOPRIVATE={COLOR.path}\n")
-    verdicts, table = await readiness(world, project, **env)
+    verdicts, table = await readiness(sandbox, project, **env)
     assert (verdicts, "go mod download" in table) == ([False] * 3, True)
     (home / "env").write_text(f"GOPRIVATE={COLOR.path}\nGONOPROXY=p2pmods\n")
-    assert (await readiness(world, project, **env))[0] == [True] * 3
+    assert (await readiness(sandbox, project, **env))[0] == [True] * 3
     (home / "env").write_text(f"GOPRIVATE={COLOR.path}\n")
-    shutil.copytree(world.data / "modules", home / "mod" / "cache" / "download")
-    assert (await readiness(world, project, **env))[0] == [True] * 3
+    shutil.copytree(sandbox.data / "modules", home / "mod" / "cache" / "download")
+    assert (await readiness(sandbox, project, **env))[0] == [True] * 3
 
 
 @pytest.mark.go
 async def test_only_the_module_cache_counts_once_goproxy_no_longer_has_the_node(home):
-    world = World(home)
-    project = world.project(COLOR)
+    sandbox = Sandbox(home)
+    project = sandbox.project(COLOR)
     env = {"GOENV": str(home / "env"), "GOMODCACHE": str(home / "mod"), "GOPROXY": "", "CI": ""}
-    async with world.upstream.running():
-        (home / "env").write_text(f"GOPROXY={world.upstream.url}\n")  # It is on loopback, like a node.
-        assert (await world.p2pmods("get", ".", cwd=project, **env)).status == 0
-    assert (await readiness(world, project, **env))[0] == [True] * 3
+    async with sandbox.upstream.running():
+        (home / "env").write_text(f"GOPROXY={sandbox.upstream.url}\n")  # It is on loopback, like a node.
+        assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
+    assert (await readiness(sandbox, project, **env))[0] == [True] * 3
     (home / "env").write_text("GOPROXY=off\n")
-    assert (await readiness(world, project, **env))[0] == [False] * 3
+    assert (await readiness(sandbox, project, **env))[0] == [False] * 3
 
 
 @needs_linux
 @pytest.mark.go
 @pytest.mark.usefixtures("impatient")
-async def test_earlier_member_is_told_once_how_to_agree(machine):  # noqa: F811
+async def test_earlier_member_is_told_once_how_to_agree(machine):
     ann = machine("ann")
     ann.env["P2PMODS_REPLICATE"] = ""
     assert (await ann.run("swarm", "join", format_invite(TEAM))).status == 0
@@ -128,10 +128,11 @@ async def test_earlier_member_is_told_once_how_to_agree(machine):  # noqa: F811
 @needs_linux
 @pytest.mark.go
 @pytest.mark.timeout(300)
-async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machine):  # noqa: F811
+@pytest.mark.usefixtures("node_processes")
+async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machine):
     require_git()
     ann, bob = machine("ann"), machine("bob")
-    world, host = ann.world, GitHost(ann.world.home / "host")
+    sandbox, host = ann.sandbox, GitHost(ann.sandbox.home / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n", "secret.go": "package secret\n"}, SECRET.version)
     ann.env |= {"P2PMODS_REPLICATE": "", "GOMODCACHE": str(ann.home / "mod"), **host.extra_env}
     bob.env |= {"P2PMODS_REPLICATE": "", "GOMODCACHE": str(bob.home / "mod"), "GIT_ALLOW_PROTOCOL": "file"}
@@ -140,12 +141,14 @@ async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machin
         env = {**os.environ, **AUTHOR, **user.env}
         await trio.run_process(["sh", "-ec", line], env=env, cwd=directory)
 
-    project = world.project(COLOR)
+    project = sandbox.project(COLOR)
     imports = "".join(f'import _ "{module.path}"\n' for module in (COLOR, NEWER, SECRET))
     await shell(ann, "go mod download", project)  # She has used this module since before p2pmods.
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     await bob.set_up("join", command)
-    (project / "main.go").write_text(f"package main\n\n{imports}\nfunc main() {{}}\n")
+    (project / "app.go").write_text(
+        f"package app\n\n{imports}"
+    )  # For a main package, `go` would compile the runtime.
     await shell(ann, f"go get {NEWER} {SECRET}; git init -q; git add .; git commit -qm first", project)
 
     async def is_replicated():
@@ -154,6 +157,6 @@ async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machin
 
     await wait_until(is_replicated, timeout=180, interval=1)
     assert (await ann.run("stop")).status == 0
-    world.upstream.files.clear()
-    await shell(bob, f"git clone -q {project} clone; cd clone; go build -o {os.devnull} .", bob.home)
-    assert not any("secret" in path for path in world.upstream.requests)
+    sandbox.upstream.files.clear()
+    await shell(bob, f"git clone -q {project} clone; cd clone; go build .", bob.home)
+    assert not any("secret" in path for path in sandbox.upstream.requests)

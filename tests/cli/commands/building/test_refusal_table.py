@@ -82,7 +82,7 @@ async def http_errors(
 
 
 @dataclass
-class Machine:
+class NodeOwner:
     """A user whose node is `world.node()`."""
 
     world: World
@@ -153,22 +153,22 @@ class Machine:
 @pytest.mark.usefixtures("go_command")
 @pytest.mark.parametrize("state", ["running", "stopped"])
 async def test_commands_refuse_a_version_wherever_it_is(world: World, state: str) -> None:
-    machine, modules, drive = Machine(world), rows(*ON_DISK), world.directory / "export"
+    owner, modules, drive = NodeOwner(world), rows(*ON_DISK), world.directory / "export"
     drive.mkdir()
     async with AsyncExitStack() as stack:
-        node = await machine.start(stack)
+        node = await owner.start(stack)
         refuse(world, node, rows(*ON_DISK, kinds=["malware"]))
         if state == "stopped":
             await stack.aclose()
-        assert (await machine.run("rm", *map(str, rows(*ON_DISK, kinds=["removed"])))).status == 0
+        assert (await owner.run("rm", *map(str, rows(*ON_DISK, kinds=["removed"])))).status == 0
         assert len(list((world.directory / "node" / "pinned").iterdir())) == 4, "only allowed and denied are left"
 
-        done = await machine.run("get", machine.project(modules), "--json")
+        done = await owner.run("get", owner.project(modules), "--json")
         failed = {item["name"]: item["reason"] for item in json.loads(done.out)["failed"]}
         assert done.status == 1
         assert_cells(modules, {m: reason for m in modules for name, reason in failed.items() if str(m) in name})
 
-        done = await machine.run("export", drive, machine.project(modules), str(rows("store", kinds=["removed"])[0]))
+        done = await owner.run("export", drive, owner.project(modules), str(rows("store", kinds=["removed"])[0]))
         entries = done.err.split("p2pmods: cannot export ")[1:]
         assert done.status == 1
         assert_cells(modules, {m: entry for m in modules for entry in entries if entry.startswith(str(m))})
@@ -178,40 +178,40 @@ async def test_commands_refuse_a_version_wherever_it_is(world: World, state: str
                 kind_of(module), set()
             )
 
-        await machine.run("import", "--trust-private", machine.drive)
-        assert_cells(modules, await machine.check(modules))  # No command so far has lifted anything.
-        assert_cells(modules, await machine.check(modules, PATH=""))
+        await owner.run("import", "--trust-private", owner.drive)
+        assert_cells(modules, await owner.check(modules))  # No command so far has lifted anything.
+        assert_cells(modules, await owner.check(modules, PATH=""))
 
 
 @pytest.mark.go
 @pytest.mark.usefixtures("go_command")
 @pytest.mark.parametrize("state", ["running", "stopped"])
 async def test_check_refuses_a_version_although_no_file_is_missing(world: World, state: str) -> None:
-    machine = Machine(world)
+    owner = NodeOwner(world)
     async with AsyncExitStack() as stack:
-        refuse(world, await machine.start(stack), rows(*ON_DISK))
+        refuse(world, await owner.start(stack), rows(*ON_DISK))
         if state == "stopped":
             await stack.aclose()
-        assert await machine.check(rows(*ON_DISK, kinds=["allowed"])) == {}
-        assert_cells(rows("modcache"), await machine.check(rows("modcache")))
-        text = (await machine.run("check", machine.project(rows("modcache")))).out
+        assert await owner.check(rows(*ON_DISK, kinds=["allowed"])) == {}
+        assert_cells(rows("modcache"), await owner.check(rows("modcache")))
+        text = (await owner.run("check", owner.project(rows("modcache")))).out
         assert all(reason in text for reason in REASONS.values())
         assert f"get {rows('modcache', kinds=['removed'])[0]}`" in text
 
 
 async def test_only_get_of_the_exact_version_lifts_rm(world: World) -> None:
-    machine, [module] = Machine(world), rows("store", kinds=["removed"])
+    owner, [module] = NodeOwner(world), rows("store", kinds=["removed"])
     async with AsyncExitStack() as stack:
-        node = await machine.start(stack)
+        node = await owner.start(stack)
         refuse(world, node, [module])
         world.publish(ModuleVersion("example.org/store", "v1.0.0"))  # It must not stand in for its nested module.
-        project = machine.project([module])
+        project = owner.project([module])
         queries = (module.path + suffix for suffix in ("", "@v1", "/pkg", "/pkg@v1.0.0"))
         for target in (project / "go.mod", project / "go.sum", *queries):
-            done = await machine.run("get", target, PATH="")
+            done = await owner.run("get", target, PATH="")
             assert (done.status, REASONS["removed"] in done.err) == (1, True), (target, done.err)
-        assert REASONS["removed"] in (await machine.run("export", world.directory, str(module), PATH="")).err
-        assert (await machine.run("get", str(module), PATH="")).status == 0
+        assert REASONS["removed"] in (await owner.run("export", world.directory, str(module), PATH="")).err
+        assert (await owner.run("get", str(module), PATH="")).status == 0
 
 
 @pytest.mark.parametrize("is_offline", [False, True])
@@ -308,9 +308,9 @@ async def test_verify_and_the_dashboard_see_pinned_files(world: World) -> None:
     async def missing() -> list[str]:
         return list((await node.control("GET", "projects"))["projects"][0]["names"])
 
-    machine, [module] = Machine(world), rows("pinned", kinds=["allowed"])
+    owner, [module] = NodeOwner(world), rows("pinned", kinds=["allowed"])
     async with AsyncExitStack() as stack:
-        node = await machine.start(stack)
+        node = await owner.start(stack)
         await add_project(world, node, module)
         assert (await verify(modules=[str(module)]), await missing()) == ((2, []), [])
         [file] = (file for file in node.node.store.pinned.files_for(module) if file.key.kind is FileKind.ZIP)
@@ -323,13 +323,13 @@ async def test_verify_and_the_dashboard_see_pinned_files(world: World) -> None:
 @pytest.mark.usefixtures("go_command")
 async def test_a_file_whose_signer_is_no_longer_trusted_counts_only_with_its_hash(world: World) -> None:
     async def missing(signer: str, **env: str) -> set[str]:
-        done = await machine.run("check", machine.project([SECRET]), "--json", P2PMODS_SIGNERS=signer, **env)
+        done = await owner.run("check", owner.project([SECRET]), "--json", P2PMODS_SIGNERS=signer, **env)
         nowhere = json.loads(done.out)["nowhere"]
         assert done.status == bool(nowhere)
         return set(nowhere)
 
     world.publish(SECRET, recorded=False)
-    machine, lost = Machine(world), await upload(world)
+    owner, lost = NodeOwner(world), await upload(world)
     world.upstream.remove(SECRET)
     async with bucket_node(world, "node", signers=[lost]) as laptop:
         await download(laptop, SECRET)

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest import mock
 
 import pytest
 import trio
@@ -32,16 +33,15 @@ from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, Severity, find_problems, settings_report
 from p2pmods.node.control.verdict import go_report
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, read_until
 from tests.config.teams import write_joined_swarms
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
     from p2pmods.config import Config
 
 GO_DEFAULTS = {"GOPROXY": "https://proxy.example,direct", "GOSUMDB": "sum.golang.org", "GOFLAGS": ""}
 PLACES = ("goroot", "user", "goroot user", "shell", "shell user", "shell goroot", "empty user", "goroot alone")
+PRINT_ENVIRONMENT = "import json, os; print(json.dumps(dict(os.environ)))"
 PUBLIC = {"name": "public", "members": 1, "address": "10.0.0.5:3071"}
 OFFICE = {"name": "office", "members": 1, "address": "10.0.0.5:3072", "role": "director"}
 MOUNTS = """\
@@ -51,62 +51,54 @@ MOUNTS = """\
 """
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
-async def failed_checks(world: World, **env: str) -> dict[str, str]:
+async def failed_checks(sandbox: Sandbox, **env: str) -> dict[str, str]:
     """Run `doctor --json` and return the remedy of each failed check, by name."""
-    done = await world.p2pmods("doctor", "--json", **env)
+    done = await sandbox.p2pmods("doctor", "--json", **env)
     remedies = {check["name"]: check["cure"] for check in json.loads(done.out)["checks"] if not check["ok"]}
     assert done.status == bool(remedies)
     return remedies
 
 
-async def test_healthy_node_passes_every_check(world: World) -> None:
-    assert await failed_checks(world) == {}
-    assert not world.data.exists()
-    with world.started("up") as process:
-        await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert (await world.p2pmods("get", str(GREET))).status == 0
-        assert await failed_checks(world) == {}
-        output = (await world.p2pmods("doctor")).out
-        done = await world.p2pmods("doctor", GOPROXY=json.loads((world.data / "node.json").read_text())["api"])
+async def test_healthy_node_passes_every_check(sandbox: Sandbox) -> None:
+    assert await failed_checks(sandbox) == {}
+    assert not sandbox.data.exists()
+    with sandbox.node():
+        assert (await sandbox.p2pmods("get", str(GREET))).status == 0
+        assert await failed_checks(sandbox) == {}
+        output = (await sandbox.p2pmods("doctor")).out
+        done = await sandbox.p2pmods("doctor", GOPROXY=json.loads((sandbox.data / "node.json").read_text())["api"])
     for label in ("Proxy port", "Disk", "Upstream", "Checksum database"):
         assert f"✓ {label}  " in output
     assert "- GOPROXY  " in output
     assert "`go` does not use it" in output
     assert "✓ GOPROXY  " in done.out
     assert done.out.endswith("No problems found.\n")
-    assert "network checks were skipped" in (await world.p2pmods("doctor")).out
+    assert "network checks were skipped" in (await sandbox.p2pmods("doctor")).out
 
 
-async def test_fresh_machine_is_told_that_nothing_is_set_up(world: World) -> None:
-    output = (await world.p2pmods("doctor")).out
+async def test_fresh_machine_is_told_that_nothing_is_set_up(sandbox: Sandbox) -> None:
+    output = (await sandbox.p2pmods("doctor")).out
     assert "not set up yet" in output
     assert "p2pmods team create" in output
     assert "No problems found" not in output
-    report = json.loads((await world.p2pmods("doctor", "--json")).out)
+    report = json.loads((await sandbox.p2pmods("doctor", "--json")).out)
     assert report["set_up"] is False
     assert {"GOPROXY", "alarms"} <= {check["name"] for check in report["checks"] if not check["checked"]}
 
 
 @pytest.mark.parametrize("flag", ["--no-mesh", "--sumdb=off"])
-async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(world: World, flag: str) -> None:
-    with world.started("up", flag, P2PMODS_MESH="on") as process:
+async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(sandbox: Sandbox, flag: str) -> None:
+    with sandbox.started("up", flag, P2PMODS_MESH="on") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        output = (await world.p2pmods("doctor", P2PMODS_MESH="on")).out
+        output = (await sandbox.p2pmods("doctor", P2PMODS_MESH="on")).out
     assert re.search(r"^- Peers +peer sharing is off", output, re.MULTILINE)
 
 
-async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
+async def test_port_in_use_fails_and_names_the_listener(sandbox: Sandbox) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
-        done = await world.p2pmods("doctor", **env)
-        assert list(await failed_checks(world, **env)) == ["port"]
+        done = await sandbox.p2pmods("doctor", **env)
+        assert list(await failed_checks(sandbox, **env)) == ["port"]
     line, remedy, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith(("✓", "-"))]
     assert line.startswith("✗ Proxy port ")
     assert "is in use by" in line
@@ -114,21 +106,21 @@ async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
     assert summary == "Found 1 problem."
 
 
-async def test_bad_go_settings_get_a_command_that_fixes_them(world: World) -> None:
+async def test_bad_go_settings_get_a_command_that_fixes_them(sandbox: Sandbox) -> None:
     remedies = await failed_checks(
-        world, GOFLAGS="-mod=vendor", GOPRIVATE="https://git.corp.example", SSL_CERT_FILE="/no/file"
+        sandbox, GOFLAGS="-mod=vendor", GOPRIVATE="https://git.corp.example", SSL_CERT_FILE="/no/file"
     )
     assert remedies == {
         "GOFLAGS": "unset GOFLAGS",
         "GOPRIVATE": "export GOPRIVATE=git.corp.example",
         "SSL_CERT_FILE": "unset SSL_CERT_FILE",
     }
-    assert "hint: run `unset GOFLAGS`\n" in (await world.p2pmods("doctor", GOFLAGS="-mod=vendor")).out
-    assert await failed_checks(world, GOPROXY="off", P2PMODS_UPSTREAM="", GOSUMDB="off", P2PMODS_SUMDB="") == {
+    assert "hint: run `unset GOFLAGS`\n" in (await sandbox.p2pmods("doctor", GOFLAGS="-mod=vendor")).out
+    assert await failed_checks(sandbox, GOPROXY="off", P2PMODS_UPSTREAM="", GOSUMDB="off", P2PMODS_SUMDB="") == {
         "GOPROXY": "unset GOPROXY",
         "checksums": "unset GOSUMDB",
     }
-    assert await failed_checks(world, GONOSUMDB="*,git.corp.example") == {
+    assert await failed_checks(sandbox, GONOSUMDB="*,git.corp.example") == {
         "GONOSUMDB": "export GONOSUMDB=git.corp.example"
     }
 
@@ -144,7 +136,7 @@ async def test_bad_go_settings_get_a_command_that_fixes_them(world: World) -> No
     ],
 )
 def test_remedy_works_wherever_the_value_comes_from(
-    home: Path, go_command: Path, name: str, value: str, check: str, places: str
+    home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: str, check: str, places: str
 ) -> None:
     """`go` reads the environment, the user's env file and GOROOT/go.env, which a distribution may have changed."""
     real = Path(subprocess.check_output([go_command, "env", "GOROOT"], text=True).strip())
@@ -164,24 +156,26 @@ def test_remedy_works_wherever_the_value_comes_from(
         "P2PMODS_LISTEN": "127.0.0.1:0",
         **({name: value} if "shell" in places else {name: ""} if "empty" in places else {}),
     }
-    found = {
-        entry["name"]: entry for entry in json.loads(p2pmods_in_process("doctor", "--json", env=env).out)["checks"]
-    }
-    assert not found[check]["ok"]
-    fixed = subprocess.run(
-        ["sh", "-c", f'{found[check]["cure"]}; "$0" -m p2pmods doctor --json', sys.executable],
-        env={**os.environ, **env},
+    for variable, text in env.items():
+        monkeypatch.setenv(variable, text)
+
+    def finding() -> dict[str, Any]:
+        checks = json.loads(p2pmods_in_process("doctor", "--json").out)["checks"]
+        return {entry["name"]: entry for entry in checks}.get(check, {})
+
+    problem = finding()
+    assert not problem["ok"]
+    shell = subprocess.run(
+        ["sh", "-c", f'{problem["cure"]}; "$0" -ISc "$1"', sys.executable, PRINT_ENVIRONMENT],
         capture_output=True,
-        text=True,
-        check=False,
+        check=True,
     )
-    assert {entry["name"]: entry["cure"] for entry in json.loads(fixed.stdout)["checks"]}.get(check) is None, found[
-        check
-    ]
+    with mock.patch.dict(os.environ, json.loads(shell.stdout), clear=True):
+        assert finding().get("cure") is None, problem
 
 
-async def test_invalid_setting_is_reported_and_ends_the_checks(world: World) -> None:
-    done = await world.p2pmods("doctor", P2PMODS_DISK_LIMIT="much")
+async def test_invalid_setting_is_reported_and_ends_the_checks(sandbox: Sandbox) -> None:
+    done = await sandbox.p2pmods("doctor", P2PMODS_DISK_LIMIT="much")
     assert done.status == 1
     assert "disk_limit" in done.out
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.system import file_watch
-from tests.cli.commands.building.test_refusal_table import Machine
+from tests.cli.commands.building.test_refusal_table import NodeOwner
 
 if TYPE_CHECKING:
     from tests.world import World
@@ -21,7 +21,7 @@ async def test_a_broken_config_file_is_reported_once(
     world: World, monkeypatch: pytest.MonkeyPatch, content: str, error: str
 ) -> None:
     async def counts() -> list[int]:
-        results = [await Machine(world).run(command) for command in ("status", "doctor")]
+        results = [await NodeOwner(world).run(command) for command in ("status", "doctor")]
         return [(result.out + result.err).count(error) for result in results]
 
     monkeypatch.setattr(file_watch, "CHECK_INTERVAL", 0.0)

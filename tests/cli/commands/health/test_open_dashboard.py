@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.go.gomod.h1 import hash_go_mod
-from tests.cli.runner import CommandResult, p2pmods, p2pmods_in_process
+from tests.cli.runner import CommandResult, p2pmods_in_process
 from tests.world import WIDGET, zip_h1
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ async def test_the_node_remembers_the_project_of_a_command(world: World, tmp_pat
     (shop / "go.sum").write_text(f"{WIDGET.path} {WIDGET.version} {sums}{mod}\n")
     async with world.node() as node:
         env = {"P2PMODS_DATA": str(node.node.config.data), "GOTOOLCHAIN": "local", "GOFLAGS": "-mod=mod"}
-        await trio.to_thread.run_sync(partial(p2pmods, *command, env=env, cwd=shop))
+        await trio.to_thread.run_sync(partial(p2pmods_in_process, *command, env=env, cwd=shop))
         (project,) = (await node.control("GET", "projects"))["projects"]
     assert (project["directory"], project["modules"]) == (str(shop), 1)
     assert project["missing"] == (0 if command[0] == "get" else 2)

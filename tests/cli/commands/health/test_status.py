@@ -7,7 +7,7 @@ import socket
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import trio
@@ -25,10 +25,7 @@ from p2pmods.store.store import StoreStatistics
 from tests.cli.commands.sharing.test_mesh_commands import MESH_ENV, Cluster
 from tests.cli.reports import row, squeezed
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World, read_until
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+from tests.cli.sandbox import GREET, Sandbox
 
 API = "http://127.0.0.1:3070"
 EVIL = "\x1b]0;owned\x07"
@@ -47,13 +44,6 @@ EVE = {
     "given": NO_TRAFFIC,
     "received": NO_TRAFFIC,
 }
-
-
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
 
 
 def running(**changes: Any) -> Any:
@@ -171,13 +161,13 @@ def test_status_shows_disk_usage_and_eviction(used: int, limit: int | None, expe
     assert ("%" in line) == (limit is not None)
 
 
-async def test_fresh_machine_is_pointed_to_a_team_and_left_untouched(world: World) -> None:
-    first, hint = (await world.p2pmods("status")).out.splitlines()
+async def test_fresh_machine_is_pointed_to_a_team_and_left_untouched(sandbox: Sandbox) -> None:
+    first, hint = (await sandbox.p2pmods("status")).out.splitlines()
     assert first == "p2pmods is not set up yet."
     assert "p2pmods team create" in hint
     assert "p2pmods join" in hint
     assert "init" not in hint
-    assert not world.data.exists()
+    assert not sandbox.data.exists()
 
 
 def test_status_and_doctor_do_not_start_a_node_through_its_socket(
@@ -197,14 +187,13 @@ def test_status_and_doctor_do_not_start_a_node_through_its_socket(
             held.accept()
 
 
-async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(world: World) -> None:
-    cluster, cache = Cluster(world), world.home / "ann-modules"
+async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(sandbox: Sandbox) -> None:
+    cluster, cache = Cluster(sandbox), sandbox.home / "ann-modules"
     with ExitStack() as nodes:
         for name, secret in (("ann", "aa"), ("bob", "bb")):  # Each has a swarm of its own in place of its LAN.
             env = {**MESH_ENV, "P2PMODS_NAME": name, "P2PMODS_SWARM": f"{name}-lan:{secret * 32}"}
-            env["P2PMODS_MODULE_CACHE"] = str(world.home / f"{name}-modules")
-            node = nodes.enter_context(world.started("up", "--data", cluster.data(name), **env))
-            await trio.to_thread.run_sync(read_until, node, "ready ")
+            env["P2PMODS_MODULE_CACHE"] = str(sandbox.home / f"{name}-modules")
+            nodes.enter_context(sandbox.node(P2PMODS_DATA=str(cluster.data(name)), **env))
         created = await cluster.run_text("ann", "swarm", "create", "office", "--private", "corp.example")
         await cluster.run_text("bob", "swarm", "join", next(w for w in created.split() if w.startswith("office:")))
         for path in ("corp.example/lib", "other.example/lib"):  # as `go` downloads them while the node runs
@@ -228,26 +217,25 @@ async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(w
     assert "office (not connected)" in await cluster.run_text("bob", "status")
 
 
-async def test_savings_count_only_avoided_downloads_and_survive_a_restart(world: World) -> None:
+async def test_savings_count_only_avoided_downloads_and_survive_a_restart(sandbox: Sandbox) -> None:
     async def saved_files() -> int:
-        saved = json.loads((await world.p2pmods("status", "--json")).out)["saved_today"]
+        saved = json.loads((await sandbox.p2pmods("status", "--json")).out)["saved_today"]
         assert saved["peers"] == NO_TRAFFIC
         return int(saved["cache"]["files"])
 
     async def download() -> None:
-        url = json.loads((world.data / "node.json").read_text())["api"]
+        url = json.loads((sandbox.data / "node.json").read_text())["api"]
         status, _ = await trio.to_thread.run_sync(
             http_request, url, "GET", "/example.com/greet/@v/v1.0.0.zip", {}, None, 30
         )
         assert status == 200
 
-    with world.started("up") as node:
-        await trio.to_thread.run_sync(read_until, node, "ready ")
+    with sandbox.node():
         for _ in range(2):
-            assert (await world.p2pmods("get", str(GREET))).status == 0
+            assert (await sandbox.p2pmods("get", str(GREET))).status == 0
         await download()
         assert await saved_files() == 0, "The zip was downloaded once, as it would be without p2pmods."
         await download()
         assert await saved_files() == 1
-        assert (await world.p2pmods("stop")).status == 0
+        assert (await sandbox.p2pmods("stop")).status == 0
     assert await saved_files() == 1

@@ -31,6 +31,7 @@ from tests.scripts import script
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.usefixtures("node_processes")
 FLAGS = {"mesh": False, "upstream": "off"}
 
 

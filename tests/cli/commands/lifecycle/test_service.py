@@ -11,13 +11,13 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING
 from xml.etree import ElementTree
 
 import pytest
 import trio
 
 from p2pmods.base.errors import UserError
+from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.service.environment import environment_to_save
 from p2pmods.cli.service.lifecycle import permanent_executable
 from p2pmods.cli.service.log_file import MAX_LOG_SIZE, open_log
@@ -25,12 +25,9 @@ from p2pmods.cli.service.managers import launchd_agent, logon_task, node_command
 from p2pmods.cli.service.settings import ServiceSettings, write_settings
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
 from tests.cli.runner import is_one_error, p2pmods_in_process
-from tests.cli.world import World, read_until
+from tests.cli.sandbox import Sandbox, read_until
 from tests.polling import wait_until_sync
 from tests.scripts import script
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 SYSTEMCTL = """#!{python}
 import shlex, subprocess, sys
@@ -46,13 +43,6 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="systemd")
 
 
 @pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
-@pytest.fixture
 def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The path of the user's unit file. A fake `systemctl` on PATH starts the unit's command."""
     unit = home / ".config" / "systemd" / "user" / "p2pmods.service"
@@ -65,41 +55,41 @@ def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @on_linux
-async def test_service_saves_flags_without_exposing_secrets(world: World, unit: Path) -> None:
+async def test_service_saves_flags_without_exposing_secrets(sandbox: Sandbox, unit: Path) -> None:
     secret = f"office:{'5a' * 32}"
     try:
-        done = await world.p2pmods("service", "install", "--disk-limit", "5GB", "--swarm", secret)
+        done = await sandbox.p2pmods("service", "install", "--disk-limit", "5GB", "--swarm", secret)
         assert (done.status, done.err) == (0, "")
         assert "enable-linger" in done.out
-        settings_path = world.home / ".config" / "p2pmods" / "service.json"
+        settings_path = sandbox.home / ".config" / "p2pmods" / "service.json"
         assert stat.S_IMODE(settings_path.stat().st_mode) == 0o600
         assert json.loads(settings_path.read_bytes())["flags"] == {
-            "data": str(world.data),
+            "data": str(sandbox.data),
             "disk_limit": "5GB",
             "swarm": secret,
         }
         assert secret not in unit.read_text()
-        pid = json.loads((world.data / "node.json").read_text())["pid"]
+        pid = json.loads((sandbox.data / "node.json").read_text())["pid"]
         assert secret.encode() not in Path(f"/proc/{pid}/cmdline").read_bytes()
-        held = json.loads((await world.p2pmods("status", "--json")).out)["held"]
+        held = json.loads((await sandbox.p2pmods("status", "--json")).out)["held"]
         assert held["limit"] == 5_000_000_000
-        state = json.loads((await world.p2pmods("service", "status", "--json")).out)
+        state = json.loads((await sandbox.p2pmods("service", "status", "--json")).out)
         assert (state["installed"], state["running"]) == (str(unit), True)
     finally:
-        stopped = await world.p2pmods("stop")
+        stopped = await sandbox.p2pmods("stop")
     assert "p2pmods start" in stopped.out
-    assert (await world.p2pmods("service", "status")).status == 1
+    assert (await sandbox.p2pmods("service", "status")).status == 1
 
 
 @on_linux
-async def test_remove_stops_the_node_and_keeps_the_data(world: World, unit: Path) -> None:
-    assert (await world.p2pmods("service", "install")).status == 0
-    removed = await world.p2pmods("service", "remove")
-    assert f"still in {world.data}" in removed.out
+async def test_remove_stops_the_node_and_keeps_the_data(sandbox: Sandbox, unit: Path) -> None:
+    assert (await sandbox.p2pmods("service", "install")).status == 0
+    removed = await sandbox.p2pmods("service", "remove")
+    assert f"still in {sandbox.data}" in removed.out
     assert not unit.exists()
-    assert not (world.data / "node.json").exists()
-    assert (world.data / "identity.key").exists()
-    assert "not installed" in (await world.p2pmods("service", "remove")).out
+    assert not (sandbox.data / "node.json").exists()
+    assert (sandbox.data / "identity.key").exists()
+    assert "not installed" in (await sandbox.p2pmods("service", "remove")).out
 
 
 def config_entries(home: Path) -> list[str]:
@@ -115,60 +105,59 @@ def no_systemd(unit: Path) -> None:
 
 @on_linux
 async def test_install_without_systemd_leaves_nothing_and_gives_a_hint(
-    world: World, unit: Path, no_systemd: None
+    sandbox: Sandbox, unit: Path, no_systemd: None
 ) -> None:
-    with world.started("up") as process:
-        await trio.to_thread.run_sync(read_until, process, "ready ")
-        done = await world.p2pmods("service", "install")
+    with sandbox.node():
+        done = await sandbox.p2pmods("service", "install")
         assert (done.status, done.out) == (1, "")
         assert "systemd is not running" in done.err
         assert "p2pmods start`" in done.err.partition("\nhint: ")[2]
-        assert process.poll() is None, "the running node is not stopped"
-        assert config_entries(world.home) == []
-        assert "not installed" in (await world.p2pmods("service", "remove")).out
+        assert find_node(sandbox.data) is not None, "the running node is not stopped"
+        assert config_entries(sandbox.home) == []
+        assert "not installed" in (await sandbox.p2pmods("service", "remove")).out
 
 
 @on_linux
-async def test_a_failed_install_leaves_nothing(world: World, unit: Path) -> None:
+async def test_a_failed_install_leaves_nothing(sandbox: Sandbox, unit: Path) -> None:
     systemctl = unit.parents[3] / "bin" / "systemctl"
     systemctl.write_text('#!/bin/sh\n[ "$2" != restart ]\n')
-    assert (await world.p2pmods("service", "install")).status == 1
-    assert config_entries(world.home) == []
+    assert (await sandbox.p2pmods("service", "install")).status == 1
+    assert config_entries(sandbox.home) == []
 
 
 @on_linux
-async def test_remove_cleans_up_after_an_earlier_release(world: World, unit: Path, no_systemd: None) -> None:
+async def test_remove_cleans_up_after_an_earlier_release(sandbox: Sandbox, unit: Path, no_systemd: None) -> None:
     wants = unit.parent / "default.target.wants"
     wants.mkdir(parents=True)
     (wants / unit.name).symlink_to(unit)
     unit.write_text(systemd_unit(["/gone/python", "up"]))
-    settings_path = world.home / ".config" / "p2pmods" / "service.json"
+    settings_path = sandbox.home / ".config" / "p2pmods" / "service.json"
     settings_path.parent.mkdir()
     for text in ('{"flags": {"data": "/gone"}, "environ": {"GOPROXY": "x"}}', "{"):
         settings_path.parent.mkdir(exist_ok=True)
         settings_path.write_text(text)
-        assert (await world.p2pmods("service", "remove")).status == 0
-        assert config_entries(world.home) == []
+        assert (await sandbox.p2pmods("service", "remove")).status == 0
+        assert config_entries(sandbox.home) == []
 
 
 @on_linux
-async def test_unit_written_by_the_user_is_not_replaced(world: World, unit: Path) -> None:
+async def test_unit_written_by_the_user_is_not_replaced(sandbox: Sandbox, unit: Path) -> None:
     unit.parent.mkdir(parents=True)
     unit.write_text("[Service]\nExecStart=p2pmods up --seed\n")
-    done = await world.p2pmods("service", "install")
+    done = await sandbox.p2pmods("service", "install")
     assert done.status == 1
     assert f"{unit} was not created by p2pmods" in done.err
     assert "--seed" in unit.read_text()
 
 
-async def test_stop_ends_a_foreground_node(world: World) -> None:
-    with world.started("up") as process:
+async def test_stop_ends_a_foreground_node(sandbox: Sandbox) -> None:
+    with sandbox.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        stopped = (await world.p2pmods("stop")).out
+        stopped = (await sandbox.p2pmods("stop")).out
         assert stopped.startswith("Stopped")
-        assert str(world.data) in stopped
+        assert str(sandbox.data) in stopped
         assert await trio.to_thread.run_sync(process.wait, 20) == 0
-    assert "not running" in (await world.p2pmods("stop")).out
+    assert "not running" in (await sandbox.p2pmods("stop")).out
 
 
 @on_linux

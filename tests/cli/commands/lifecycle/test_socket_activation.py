@@ -46,10 +46,10 @@ from p2pmods.cli.service.settings import ServiceSettings, saved_settings, settin
 from p2pmods.config import docker
 from p2pmods.config.values import Address
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, read_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import Iterator
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd's protocol")
 
@@ -91,13 +91,6 @@ class Manager:
 
 
 @pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
-@pytest.fixture
 def systemctl_log(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The calls of a fake `systemctl` that always succeeds."""
     (home / "bin").mkdir()
@@ -108,54 +101,56 @@ def systemctl_log(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
-def manager(world: World, systemctl_log: Path) -> Iterator[Manager]:
+def manager(sandbox: Sandbox, systemctl_log: Path) -> Iterator[Manager]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         manager = Manager(listener)
-        flags = {"data": str(world.data), "listen": str(manager.address)}
-        write_settings(ServiceSettings(flags, environment_to_save(world.env), manager.address))
+        flags = {"data": str(sandbox.data), "listen": str(manager.address)}
+        write_settings(ServiceSettings(flags, environment_to_save(sandbox.env), manager.address))
         with manager.running():
             yield manager
 
 
 @pytest.mark.go
 async def test_go_starts_the_node_and_a_stopped_node_is_started_again(
-    world: World, manager: Manager, go_command: Path
+    sandbox: Sandbox, manager: Manager, go_command: Path
 ) -> None:
     url = f"http://{manager.address}"
-    environ = {**os.environ, **world.env, "GOPROXY": url}
-    await trio.run_process([go_command, "mod", "download"], cwd=world.project(GREET), env=environ)
-    assert (world.home / "go" / "pkg" / "mod" / str(GREET) / "greet.go").exists()
+    environ = {**os.environ, **sandbox.env, "GOPROXY": url}
+    await trio.run_process([go_command, "mod", "download"], cwd=sandbox.project(GREET), env=environ)
+    assert (sandbox.home / "go" / "pkg" / "mod" / str(GREET) / "greet.go").exists()
 
-    assert "at the next request" in (await world.p2pmods("stop")).out
+    assert "at the next request" in (await sandbox.p2pmods("stop")).out
     assert await trio.to_thread.run_sync(manager.nodes[0].wait, 30) == 0
-    assert "reset-failed" in (world.home / "systemctl.log").read_text(), "a stop does not count as a crash"
-    assert "the next request starts it" in (await world.p2pmods("service", "status")).out
-    refused = await world.p2pmods("up", "--listen", str(manager.address))
+    assert "reset-failed" in (sandbox.home / "systemctl.log").read_text(), "a stop does not count as a crash"
+    assert "the next request starts it" in (await sandbox.p2pmods("service", "status")).out
+    refused = await sandbox.p2pmods_process("up", "--listen", str(manager.address))
     assert (refused.status, "belongs to the p2pmods service" in refused.err) == (1, True)
     assert len(manager.nodes) == 1, "looking at the service does not start it"
 
-    assert (await world.p2pmods("get", str(GREET))).status == 0
-    node = json.loads((world.data / "node.json").read_text())
+    assert (await sandbox.p2pmods("get", str(GREET))).status == 0
+    node = json.loads((sandbox.data / "node.json").read_text())
     assert (node["api"], node["pid"]) == (url, manager.nodes[1].pid), "`get` uses the service, not a node of its own"
 
 
-async def test_a_node_that_cannot_start_refuses_requests_and_commands_say_why(world: World, manager: Manager) -> None:
-    world.data.mkdir()
-    (world.data / "config.toml").write_text('disk_limit = "plenty"\n')
+async def test_a_node_that_cannot_start_refuses_requests_and_commands_say_why(
+    sandbox: Sandbox, manager: Manager
+) -> None:
+    sandbox.data.mkdir()
+    (sandbox.data / "config.toml").write_text('disk_limit = "plenty"\n')
     async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
         response = await client.get(f"http://{manager.address}/example.com/greet/@v/list")
     assert (response.status_code, "p2pmods logs" in response.text) == (503, True)
     assert "plenty" not in response.text, "any local user can send a request"
-    assert "invalid value 'plenty'" in (await world.p2pmods("logs")).out
+    assert "invalid value 'plenty'" in (await sandbox.p2pmods("logs")).out
     with pytest.raises(UserError, match="failed to start the node: invalid value 'plenty'"):
-        await trio.to_thread.run_sync(lifecycle.activate, world.data)
+        await trio.to_thread.run_sync(lifecycle.activate, sandbox.data)
 
 
-async def test_after_a_change_of_listen_the_node_serves_both_ports(world: World, manager: Manager) -> None:
+async def test_after_a_change_of_listen_the_node_serves_both_ports(sandbox: Sandbox, manager: Manager) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         new = Address(*probe.getsockname())
-    flags = {"data": str(world.data), "listen": str(new)}
-    write_settings(ServiceSettings(flags, environment_to_save(world.env), manager.address))
+    flags = {"data": str(sandbox.data), "listen": str(new)}
+    write_settings(ServiceSettings(flags, environment_to_save(sandbox.env), manager.address))
     async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
         for address in (manager.address, new):
             assert (await client.get(f"http://{address}/example.com/greet/@v/v1.0.0.mod")).status_code == 200
@@ -184,35 +179,35 @@ def test_a_command_that_moves_the_socket_to_a_new_listen_port_moves_goproxy_too(
 @pytest.mark.go
 @pytest.mark.parametrize("cause", ["taken at login", "taken before up", "left behind", "left behind and open"])
 async def test_the_socket_unit_and_goproxy_follow_a_node_that_has_moved(
-    world: World, systemctl_log: Path, cause: str
+    sandbox: Sandbox, systemctl_log: Path, cause: str
 ) -> None:
     """An earlier release moved the node and GOPROXY, but left the socket unit behind."""
-    env = {"P2PMODS_LISTEN": "", "GOPROXY": "", "GOENV": str(world.home / "goenv")}
-    unit, port_file = world.home / ".config" / "systemd" / "user" / "p2pmods.socket", world.data / "listen.port"
+    env = {"P2PMODS_LISTEN": "", "GOPROXY": "", "GOENV": str(sandbox.home / "goenv")}
+    unit, port_file = sandbox.home / ".config" / "systemd" / "user" / "p2pmods.socket", sandbox.data / "listen.port"
     with socket.create_server(("127.0.0.1", 0)) as listener:
         old = port = Address(*listener.getsockname())
         if cause.startswith("left behind"):
             with socket.create_server(("127.0.0.1", 0)) as probe:
                 port = Address(*probe.getsockname())
-        assert (await world.p2pmods("setup", "--strict", "--listen", str(port), **env)).status == 0
+        assert (await sandbox.p2pmods("setup", "--strict", "--listen", str(port), **env)).status == 0
         port_file.write_text(str(port.port))
-        write_settings(ServiceSettings({"data": str(world.data)}, environment_to_save(world.env | env), old))
+        write_settings(ServiceSettings({"data": str(sandbox.data)}, environment_to_save(sandbox.env | env), old))
         service_manager().install(Path(sys.executable), old)
-        with (world.home / "bin" / "systemctl").open("a") as systemctl:
+        with (sandbox.home / "bin" / "systemctl").open("a") as systemctl:
             systemctl.write('[ "$2" != is-active ]\n')
         systemctl_log.write_text("")
         arguments = ["up"] if cause == "taken before up" else ["up", "--service", str(settings_file())]
         if cause.endswith("open"):
-            config = load_service_settings(ServiceSettings({"data": str(world.data)}, {}))
+            config = load_service_settings(ServiceSettings({"data": str(sandbox.data)}, {}))
             listen_port.follow_service_node(config, [old.port])
         else:
-            with world.started(*arguments, **env) as process:
+            with sandbox.started(*arguments, **env) as process:
                 output = process if cause == "taken before up" else SimpleNamespace(stdout=process.stderr)
                 await trio.to_thread.run_sync(read_until, output, "ready ")
     new, settings = Address("127.0.0.1", int(port_file.read_text())), saved_settings()
     assert new != old
     assert f"ListenStream={new}\n" in unit.read_text()
-    assert read_env_file(world.home / "goenv")["GOPROXY"].startswith(f"http://{new}/")
+    assert read_env_file(sandbox.home / "goenv")["GOPROXY"].startswith(f"http://{new}/")
     assert settings is not None
     assert settings.socket == new
     calls = [line for line in systemctl_log.read_text().splitlines() if "is-active" not in line]

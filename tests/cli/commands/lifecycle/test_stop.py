@@ -16,29 +16,20 @@ from p2pmods.cli import signals
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.service import lifecycle
 from p2pmods.testing import upstream_faults as faults
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, read_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
     from subprocess import Popen
 
 ZIP = f"/{GREET.path}/@v/{GREET.version}.zip"
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
 class HeldResponse:
     """An upstream fault that delays the response until `release` is set."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, sandbox: Sandbox) -> None:
         self.requested, self.release = trio.Event(), trio.Event()
-        world.upstream.fault(ZIP, self)
+        sandbox.upstream.fault(ZIP, self)
 
     async def __call__(self, exchange: faults.UpstreamExchange) -> None:
         self.requested.set()
@@ -46,9 +37,9 @@ class HeldResponse:
         await faults.send(exchange)
 
 
-async def node_url(world: World, process: Popen[str]) -> httpx.URL:
+async def node_url(sandbox: Sandbox, process: Popen[str]) -> httpx.URL:
     await trio.to_thread.run_sync(read_until, process, "ready ")
-    node = read_node_file(world.data)
+    node = read_node_file(sandbox.data)
     assert node is not None
     return httpx.URL(node.api)
 
@@ -67,12 +58,12 @@ async def wait_draining(process: Popen[str]) -> None:
 
 @pytest.mark.posix("the default limit on open files is high enough")
 async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held = HeldResponse(world)
+    held = HeldResponse(sandbox)
     monkeypatch.setattr(lifecycle, "STOP_NOTICE_DELAY", 0)
-    with world.started("up") as process, ExitStack() as stack:
-        url = await node_url(world, process)
+    with sandbox.started("up") as process, ExitStack() as stack:
+        url = await node_url(sandbox, process)
         clients = [stack.enter_context(request_zip(url)) for _ in range(ServerLimits().max_connections)]
         await held.requested.wait()
 
@@ -81,11 +72,11 @@ async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
             held.release.set()
             for client in clients:
                 with client, client.makefile("rb") as response:
-                    assert (await trio.to_thread.run_sync(response.read)).endswith(world.upstream.files[ZIP])
+                    assert (await trio.to_thread.run_sync(response.read)).endswith(sandbox.upstream.files[ZIP])
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(release)
-            stopped = await world.p2pmods("stop")
+            stopped = await sandbox.p2pmods("stop")
         assert (stopped.status, stopped.out.startswith("Stopped")) == (0, True)
         assert "Waiting for downloads in progress" in stopped.err
         assert await trio.to_thread.run_sync(process.wait, 20) == 0
@@ -93,16 +84,16 @@ async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
 
 @pytest.mark.posix("signals")
 async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_it(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held = HeldResponse(world)
+    held = HeldResponse(sandbox)
     monkeypatch.setattr(lifecycle, "STOP_TIMEOUT", signals.DUPLICATE_WINDOW)
-    with world.started("up") as process, request_zip(await node_url(world, process)):
+    with sandbox.started("up") as process, request_zip(await node_url(sandbox, process)):
         await held.requested.wait()
         process.send_signal(signal.SIGTERM)
         await wait_draining(process)
-        stopped = await world.p2pmods("stop")
+        stopped = await sandbox.p2pmods("stop")
         assert stopped.status == 1
-        assert f"a p2pmods process is using {world.data}" in stopped.err
+        assert f"a p2pmods process is using {sandbox.data}" in stopped.err
         process.send_signal(signal.SIGTERM)
         assert await trio.to_thread.run_sync(process.wait, ServerLimits().shutdown_stall_timeout / 2) == 0

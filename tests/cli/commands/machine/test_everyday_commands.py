@@ -28,14 +28,13 @@ from p2pmods.protocol.replication.catalogs import ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.testing import upstream_faults as faults
-from tests.cli.commands.machine.test_init import machine  # noqa: F401 - a fixture
-from tests.cli.world import COLOR, GREET, NEWER
+from tests.cli.sandbox import COLOR, GREET, NEWER
 from tests.scripts import script
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.cli.commands.machine.test_init import Machine
+    from tests.cli.commands.machines import Machine
 
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 
@@ -44,7 +43,7 @@ LATER = ModuleVersion("example.com/later", "v1.0.0")
 
 
 @pytest.fixture
-def ann(machine: Any) -> Any:  # noqa: F811
+def ann(machine: Any) -> Any:
     return machine()
 
 
@@ -94,6 +93,7 @@ async def test_set_repairs_a_file_and_keeps_its_link_and_mode_until_it_has_a_sec
     assert tomllib.loads(file.read_text()) == {"cooldown": "7d", "api_token": "s3cret-token"}
 
 
+@pytest.mark.usefixtures("node_processes")
 async def test_a_new_address_wins_over_the_saved_one_and_a_failed_start_is_undone(ann: Machine) -> None:
     await ann.set_up(*TEAM)
     ann.env["P2PMODS_LISTEN"], address = "", free_address()
@@ -101,28 +101,28 @@ async def test_a_new_address_wins_over_the_saved_one_and_a_failed_start_is_undon
     assert f"running at http://{address}" in await succeed(ann, "config", "set", "listen", address)
     assert read_env_file(ann.goenv)["GOPROXY"] == f"http://{address}/{token}"
 
-    pid, settings = ann.pid(), (ann.data / "config.toml").read_text()
+    node, settings = ann.node(), (ann.data / "config.toml").read_text()
     assert "already" in await succeed(ann, "config", "set", "listen", address)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         busy = await ann.run("config", "set", "listen", f"127.0.0.1:{taken.getsockname()[1]}")
-    assert ("in use" in busy.err, ann.pid()) == (True, pid)
+    assert ("in use" in busy.err, ann.node()) == (True, node)
 
     failed = await ann.run("config", "set", "tls_cert", "missing.pem")
     assert (failed.status, "was not changed" in failed.err) == (1, True)
     assert (ann.data / "config.toml").read_text() == settings
-    assert ann.pid() is not None
+    assert ann.node() is not None
 
     await succeed(ann, "stop")
     await succeed(ann, "config", "set", "listen", address := free_address())
-    assert (read_env_file(ann.goenv)["GOPROXY"], ann.pid()) == (f"http://{address}/{token}", None)
+    assert (read_env_file(ann.goenv)["GOPROXY"], ann.node()) == (f"http://{address}/{token}", None)
 
 
 async def test_start_needs_no_service_and_leaves_go_alone(ann: Machine) -> None:
     before = ann.goenv.read_bytes()
     assert "Started the node" in await succeed(ann, "start")
-    pid = ann.pid()
+    node = ann.node()
     assert "already running" in await succeed(ann, "start")
-    assert (ann.pid(), ann.goenv.read_bytes()) == (pid, before)
+    assert (ann.node(), ann.goenv.read_bytes()) == (node, before)
     other = await ann.run("start", "--data", str(ann.home / "other"))
     assert (other.status, "second node" in other.err) == (1, True)
 
@@ -137,13 +137,13 @@ async def test_on_restores_exactly_what_off_removed(ann: Machine, command: tuple
         private = {"GOPRIVATE": "git.corp.example"} if command == TEAM else {}
         assert read_env_file(ann.goenv) == original | private
     await succeed(ann, "service", "start")
-    assert ((await ann.run("start")).status, ann.pid()) == (1, None)
+    assert ((await ann.run("start")).status, ann.node()) == (1, None)
     verdict, hint, *_ = (await succeed(ann, "status")).splitlines()
     assert (verdict, "p2pmods on`" in hint) == ("p2pmods is off.", True)
     for _ in range(2):
         await succeed(ann, "on")
         assert (read_env_file(ann.goenv), (ann.data / "setup.json").read_text()) == (set_up, record)
-        assert ann.pid() is not None
+        assert ann.node() is not None
     await succeed(ann, "off")
     await ann.set_up("uninstall")
     assert (read_env_file(ann.goenv), ann.data.exists()) == (original, False)
@@ -161,7 +161,7 @@ async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
         for step, command in (("disable_service", "off"), ("ensure_running", "on")):
             patch.setattr(on_off, step, fail)
             assert (await ann.run(command)).status == 1
-            assert read_env_file(ann.goenv)["GOPROXY"] == ann.world.upstream.url
+            assert read_env_file(ann.goenv)["GOPROXY"] == ann.sandbox.upstream.url
     await succeed(ann, "on")
     assert read_env_file(ann.goenv) == set_up
 
@@ -180,7 +180,7 @@ async def test_off_removes_the_units_and_on_restores_them(
     units = {path: path.read_text() for path in home.rglob("systemd/user/p2pmods.*")}
     assert sorted(path.suffix for path in units) == [".service", ".socket"]
     await succeed(ann, "off")
-    assert (any(path.exists() for path in units), ann.pid()) == (False, None)
+    assert (any(path.exists() for path in units), ann.node()) == (False, None)
     await succeed(ann, "on")
     assert {path: path.read_text() for path in units} == units
 
@@ -188,7 +188,7 @@ async def test_off_removes_the_units_and_on_restores_them(
 async def test_clean_keeps_what_is_needed_or_irreplaceable(ann: Machine) -> None:
     await ann.set_up(*TEAM)
     await succeed(ann, "get", str(COLOR), str(NEWER))
-    await succeed(ann, "get", str(ann.world.project(GREET)))
+    await succeed(ann, "get", str(ann.sandbox.project(GREET)))
     await succeed(ann, "stop")
     swarm = Swarm("office", read_joined_swarms(ann.data)["office"].secret)
     catalogs, needed = read_catalogs(ann.data, swarm), ProjectSet.of([Need(f"{NEWER}.zip", size=1)])
@@ -221,7 +221,7 @@ async def test_clean_keeps_a_zip_unless_the_upstream_serves_it_now(ann: Machine,
     await succeed(ann, "get", str(COLOR))
     if not is_running:
         await succeed(ann, "stop")
-    upstream = ann.world.upstream
+    upstream = ann.sandbox.upstream
     served = dict(upstream.files)
     upstream.remove(COLOR)
     assert await cleaned(ann) == (0, 1, False)
@@ -254,7 +254,7 @@ async def test_clean_prints_only_json_when_its_own_requests_fail(ann: Machine) -
     await ann.set_up("init")
     await succeed(ann, "get", str(COLOR))
     await succeed(ann, "stop")
-    ann.world.upstream.fault(".zip", faults.status(500))
+    ann.sandbox.upstream.fault(".zip", faults.status(500))
     command = [sys.executable, "-m", "p2pmods", "clean", "--json"]
     done = await trio.run_process(command, env={**os.environ, **ann.env}, capture_stdout=True)
     assert json.loads(done.stdout)["offline"]
@@ -270,19 +270,19 @@ async def cleaned(user: Machine, **env: str) -> tuple[int, int, bool]:
 async def test_unfreeze_lets_the_node_verify_again_and_keeps_the_evidence(
     ann: Machine, trust: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = ann.world
+    sandbox = ann.sandbox
     await ann.set_up("init")
     await succeed(ann, "get", str(GREET))
-    real, fork = world.log, world.log.fork(3)
+    real, fork = sandbox.log, sandbox.log.fork(3)
     fork.grow(9)
     for log in (real, fork):
-        world.log = log
-        world.add(LATER)
-    monkeypatch.setattr(world.upstream, "_sumdb", fork.respond)
+        sandbox.log = log
+        sandbox.add(LATER)
+    monkeypatch.setattr(sandbox.upstream, "_sumdb", fork.respond)
     assert (await ann.run("get", str(LATER))).status
     evidence = sorted((ann.data / "evidence").iterdir())
     assert (await ann.run("alarms", "unfreeze")).status == 2, "it asks first"
-    monkeypatch.setattr(world.upstream, "_sumdb", (real if trust == "local" else fork).respond)
+    monkeypatch.setattr(sandbox.upstream, "_sumdb", (real if trust == "local" else fork).respond)
     assert "Restarted" in await succeed(ann, "alarms", "unfreeze", "--trust", trust, "--yes")
     await succeed(ann, "get", str(LATER))
     assert (await succeed(ann, "alarms"), sorted((ann.data / "evidence").iterdir())) == ("No alarms.\n", evidence)

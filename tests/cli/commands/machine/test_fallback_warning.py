@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
+import sys
 from typing import Any
 
 import pytest
 
-from tests.cli.commands.machine.test_init import machine, pytestmark
-
-__all__ = ["machine", "pytestmark"]
+pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 WARNING = "does not serve the checksum database"
 
 
@@ -18,7 +17,7 @@ async def test_init_doctor_and_stop_warn_only_about_a_proxy_without_the_database
     machine: Any, is_lacking: bool
 ) -> None:
     ann = machine()
-    ann.goenv.write_text(f"GOPROXY={ann.world.upstream.url}{'/lacking' * is_lacking}\n")
+    ann.goenv.write_text(f"GOPROXY={ann.sandbox.upstream.url}{'/lacking' * is_lacking}\n")
     ann.env |= {"GOSUMDB": ann.env["GOSUMDB"].split()[0], "P2PMODS_MESH": "off"}
     assert (WARNING in " ".join((await ann.set_up("init")).split())) == is_lacking
     checks = json.loads((await ann.run("doctor", "--json")).out)["checks"]

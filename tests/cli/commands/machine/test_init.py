@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
-import socket
 import sys
 import tempfile
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -16,23 +13,20 @@ import trio
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system import macos
-from p2pmods.cli.client.control_api import RunningNode, find_node
+from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.commands.machine import init
 from p2pmods.cli.go.editor import read_env_file
-from p2pmods.cli.service.managers import Background
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from simulations.virtual.git_repos import GitHost
-from tests.cli.runner import is_one_error, p2pmods
-from tests.cli.world import World
-from tests.scripts import require_git, script
+from tests.cli.runner import answer, is_one_error, p2pmods
+from tests.scripts import require_git
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-    from pathlib import Path
+    from collections.abc import Callable
 
-    from tests.cli.runner import CommandResult
+    from tests.cli.commands.machines import Machine
 
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 
@@ -41,87 +35,11 @@ TEAM = PrivateSwarm("office", b"\x5a" * 32, patterns=Patterns("git.corp.example"
 INVITE = format_invite(TEAM)
 
 
-class Machine:
-    """A user without a service manager. The world's own checksum database keeps the node out of the public swarm."""
-
-    def __init__(self, world: World, name: str) -> None:
-        self.world, self.home = world, world.home / name
-        self.data, self.goenv = self.home / "data", self.home / "goenv"
-        self.home.mkdir()
-        self.goenv.write_text(f"# unsorted\nGOPROXY={world.upstream.url}\nGOFLAGS=-modcacherw\n")
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            listen = f"127.0.0.1:{probe.getsockname()[1]}"
-        self.env = {
-            **world.env,
-            "HOME": str(self.home),
-            "GOENV": str(self.goenv),
-            "GOPROXY": "",
-            "GOFLAGS": "",
-            "P2PMODS_DATA": str(self.data),
-            "P2PMODS_LISTEN": listen,
-            "P2PMODS_NAME": name,
-            "P2PMODS_MESH": "on",
-            "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
-            "HTTPS_PROXY": "http://127.0.0.1:9",
-        }
-
-    async def run(self, *arguments: str, **env: str) -> CommandResult:
-        # A real command has its own process, and so cannot end the restarter of another machine.
-        earlier, Background._started = Background._started, []
-        try:
-            return await self.world.p2pmods(*arguments, **{**self.env, **env})
-        finally:
-            Background._started = earlier + Background._started
-
-    async def set_up(self, *arguments: str, **env: str) -> str:
-        done = await self.run(*arguments, "--yes", **env)
-        assert done.status == 0, done
-        return done.out
-
-    def files(self) -> dict[str, bytes]:
-        """Return the files of p2pmods and Go's settings, without Go's caches and telemetry."""
-        paths = [self.goenv, *self.data.rglob("*"), *(self.home / ".config" / "p2pmods").rglob("*")]
-        return {str(path): path.read_bytes() for path in paths if path.is_file()}
-
-    def pid(self) -> int | None:
-        node = find_node(self.data)
-        return node and node.pid
-
-
-@pytest.fixture
-async def machine(
-    home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Callable[..., Machine]]:
-    monkeypatch.setenv("PATH", str(script(home / "bin" / "systemctl", "sys.exit(1)").parent), prepend=os.pathsep)
-    world, machines = World(home), list[Machine]()
-
-    def create(name: str = "ann") -> Machine:
-        machines.append(Machine(world, name))
-        return machines[-1]
-
-    async with world.upstream.running():
-        yield create
-        for created in machines:
-            with suppress(UserError):
-                await created.run("stop")
-
-
-@pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Do not wait for teammates, in a test that has none."""
-    monkeypatch.setattr(init, "TEAMMATE_TIMEOUT", 0)
-
-
-def answer(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
-    terminal = io.StringIO(text)
-    monkeypatch.setattr(terminal, "isatty", lambda: True)
-    monkeypatch.setattr(sys, "stdin", terminal)
-
-
+@pytest.mark.usefixtures("node_processes")
 async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(machine: Any) -> None:
     require_git()
     ann, bob, eve = machine("ann"), machine("bob"), machine("eve")
-    host, untouched = GitHost(ann.world.home / "host"), bob.goenv.read_text()
+    host, untouched = GitHost(ann.sandbox.home / "host"), bob.goenv.read_text()
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n", "secret.go": "package secret\n"}, SECRET.version)
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     assert command.startswith("p2pmods join office:")
@@ -130,16 +48,16 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     assert "Downloads fail while the node is stopped" in joined
     assert json.loads((bob.data / "swarms.json").read_text())["public"] is False
 
-    project = ann.world.project(SECRET, sums=False)
+    project = ann.sandbox.project(SECRET, sums=False)
     for user, git in ((ann, host.extra_env), (bob, {"GIT_ALLOW_PROTOCOL": "none"})):
         env = {**os.environ, **user.env, **git, "GOFLAGS": "-modcacherw"}
         await trio.run_process(["go", "mod", "download", SECRET.path], env=env, cwd=project)
-    assert not any("secret" in path for path in ann.world.upstream.requests)
+    assert not any("secret" in path for path in ann.sandbox.upstream.requests)
 
-    pid, settings = bob.pid(), bob.goenv.read_text()
+    node, settings = bob.node(), bob.goenv.read_text()
     again = await bob.run("join", command)  # There is nothing to confirm.
     assert (again.status, again.out.splitlines()[0]) == (0, "p2pmods is already set up.")
-    assert (bob.pid(), bob.goenv.read_text()) == (pid, settings)
+    assert (bob.node(), bob.goenv.read_text()) == (node, settings)
     assert (await ann.set_up("init", "office")).splitlines()[-1] == command
 
     # In this process, the command would also end ann's node, which it would take for one that it started itself.
@@ -185,7 +103,7 @@ async def test_bad_input_changes_nothing(
 async def test_missing_go_changes_nothing(machine: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2pmods.go.gocmd.run_go._packaged_go", lambda: None)
     ann = machine()
-    done = await ann.run("init", "office", "--yes", PATH=str(ann.world.home / "bin"))
+    done = await ann.run("init", "office", "--yes", PATH=str(ann.sandbox.home / "bin"))
     assert (done.status, is_one_error(done.err), "install Go" in done.err) == (1, True, True)
     assert not ann.data.exists()
 
@@ -283,17 +201,17 @@ async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkey
         done = await ann.run(*command)
         assert (f"{SECRET.path} (1 version)" in done.out, "Share private" in done.err) == (True, False)
     assert (await ann.run("swarm", "leave", "office")).status == 0
-    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.world.upstream.url}")
+    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
 
 
 @pytest.mark.usefixtures("impatient")
 async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(machine: Any) -> None:
     ann = machine()
     await ann.set_up("init", "lab")
-    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.world.upstream.url}")
+    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
     ann.goenv.write_text(f"{ann.goenv.read_text()}GONOPROXY=git.corp.example\n")
     out = await ann.set_up("join", INVITE)
-    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.world.upstream.url}")
+    assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
     assert "only from your Git host" in out
     assert "p2pmods run" in out
 
@@ -319,7 +237,7 @@ async def test_a_late_failure_restores_the_earlier_setup(
     done = await ann.run("join", INVITE, "--build-cache", "--disk-limit", "5GB", "--yes")
     assert (done.status, "its changes were undone" in done.err) == (1 if has_setup else 130, True), done.err
     assert (settings(), read_joined_swarms(ann.data)) == (before, teams)
-    assert (ann.pid() is not None, ann.data.exists()) == (has_setup, has_setup)
+    assert (ann.node() is not None, ann.data.exists()) == (has_setup, has_setup)
     if has_setup:
         assert json.loads((ann.data / "swarms.json").read_text()).get("public", True)
 

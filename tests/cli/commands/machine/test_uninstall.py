@@ -2,33 +2,22 @@
 
 from __future__ import annotations
 
-import io
 import os
 import re
 import shutil
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
 
+from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
 from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
 from tests.cli.commands.lifecycle.test_service import SYSTEMCTL
-from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import GREET, World, read_until
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
+from tests.cli.runner import answer, p2pmods_in_process
+from tests.cli.sandbox import GREET, Sandbox, read_until
 
 
 @pytest.fixture
@@ -56,41 +45,36 @@ def files_below(home: Path) -> set[str]:
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd")
 async def test_uninstall_leaves_nothing_behind(
-    world: World, env: dict[str, str], home: Path, go_command: Path
+    sandbox: Sandbox, env: dict[str, str], home: Path, go_command: Path
 ) -> None:
     Path(env["GOENV"]).write_text("GOPROXY=https://ada:hunter2@corp.example,direct\nGOPRIVATE=mine.example\n")
     before = Path(env["GOENV"]).read_text()
     listen = {**env, "P2PMODS_LISTEN": "127.0.0.1:0"}
-    assert (await world.p2pmods("service", "install", **listen)).status == 0
-    created = await world.p2pmods("swarm", "create", "office", "--private", "git.corp.example", **listen)
+    assert (await sandbox.p2pmods("service", "install", **listen)).status == 0
+    created = await sandbox.p2pmods("swarm", "create", "office", "--private", "git.corp.example", **listen)
     assert "go env -w" in created.out
-    assert (await world.p2pmods("setup", **env)).status == 0
-    assert (await world.p2pmods("get", str(GREET), **listen)).status == 0
+    assert (await sandbox.p2pmods("setup", **env)).status == 0
+    assert (await sandbox.p2pmods("get", str(GREET), **listen)).status == 0
     assert "git.corp.example" in Path(env["GOENV"]).read_text()
     (home / ".config" / "p2pmods" / "config.toml").write_text("offline = true\n")
-    done = await world.p2pmods("uninstall", "--yes", **env)
+    done = await sandbox.p2pmods("uninstall", "--yes", **env)
     assert (done.status, done.err) == (0, "")
     assert "hint: remove the program itself" in done.out.splitlines()[-1]
     assert "hunter2" not in done.out
     assert files_below(home) == set()
     assert sorted(Path(env["GOENV"]).read_text().split()) == sorted(before.split())
-    again = await world.p2pmods("uninstall", **env)
+    again = await sandbox.p2pmods("uninstall", **env)
     assert (again.status, again.out.startswith("Found no ")) == (0, True)
 
 
-async def test_uninstall_without_a_terminal_requires_yes(world: World, home: Path) -> None:
-    assert (await world.p2pmods("get", str(GREET))).status == 0
+async def test_uninstall_without_a_terminal_requires_yes(sandbox: Sandbox, home: Path) -> None:
+    assert (await sandbox.p2pmods("get", str(GREET))).status == 0
     before = files_below(home)
-    unconfirmed = await world.p2pmods("uninstall")
+    unconfirmed = await sandbox.p2pmods("uninstall")
     assert unconfirmed.status == 2
-    assert f"Data directory  {world.data} (1 module" in unconfirmed.out
+    assert f"Data directory  {sandbox.data} (1 module" in unconfirmed.out
     assert "--yes" in unconfirmed.err
     assert files_below(home) == before
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
 
 
 def make_data(data: Path) -> Path:
@@ -101,12 +85,12 @@ def make_data(data: Path) -> Path:
     return data
 
 
-@pytest.mark.parametrize(("answer", "status"), [("n\n", 1), ("", 1), ("y\n", 0)])
+@pytest.mark.parametrize(("typed", "status"), [("n\n", 1), ("", 1), ("y\n", 0)])
 def test_uninstall_asks_for_confirmation_on_a_terminal(
-    home: Path, monkeypatch: pytest.MonkeyPatch, answer: str, status: int
+    home: Path, monkeypatch: pytest.MonkeyPatch, typed: str, status: int
 ) -> None:
     data = make_data(home / "data")
-    monkeypatch.setattr(sys, "stdin", Terminal(answer))
+    answer(monkeypatch, typed)
     done = p2pmods_in_process("uninstall", "--data", data)
     assert (done.status, data.exists()) == (status, bool(status))
     assert ("nothing was removed" in done.err) == bool(status)
@@ -192,37 +176,38 @@ def test_go_settings_are_restored_even_without_the_data_directory(
 
 
 @pytest.mark.go
-async def test_uninstall_warns_of_data_that_exists_nowhere_else(world: World, home: Path) -> None:
+async def test_uninstall_warns_of_data_that_exists_nowhere_else(sandbox: Sandbox, home: Path) -> None:
     module = home / "lib"
     module.mkdir()
     (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
-    published = await world.p2pmods("publish", "v1.2.3", str(module), GOPRIVATE="git.corp.example")
+    published = await sandbox.p2pmods("publish", "v1.2.3", str(module), GOPRIVATE="git.corp.example")
     assert published.status == 0, published.err
-    (world.data / "evidence" / "x").mkdir()
-    output = (await world.p2pmods("uninstall")).out
+    (sandbox.data / "evidence" / "x").mkdir()
+    output = (await sandbox.p2pmods("uninstall")).out
     assert "nowhere else: git.corp.example/lib@v1.2.3\n" in output
-    assert f"evidence for alarms is in {world.data / 'evidence'}\n" in output
+    assert f"evidence for alarms is in {sandbox.data / 'evidence'}\n" in output
 
 
-async def test_uninstall_stops_a_running_node(world: World) -> None:
-    with world.started("up") as process:
+async def test_uninstall_stops_a_running_node(sandbox: Sandbox) -> None:
+    with sandbox.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert (await world.p2pmods("uninstall", "--yes")).status == 0
+        assert (await sandbox.p2pmods("uninstall", "--yes")).status == 0
         assert await trio.to_thread.run_sync(process.wait, 20) == 0
-    assert not world.data.exists()
+    assert not sandbox.data.exists()
 
 
-async def test_node_that_systemd_would_restart_is_left_running(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_that_systemd_would_restart_is_left_running(
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
     seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
     monkeypatch.setattr("p2pmods.cli.commands.lifecycle.service.find_systemd_unit", lambda _pid: seed)
-    with world.started("up") as process:
-        await trio.to_thread.run_sync(read_until, process, "ready ")
-        done = await world.p2pmods("uninstall", "--yes")
+    with sandbox.node():
+        done = await sandbox.p2pmods("uninstall", "--yes")
         assert done.status == 1
         assert "systemd would restart the node\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
         assert "cannot remove the data" in done.err
-        assert process.poll() is None
-        assert (world.data / "identity.key").exists()
+        assert find_node(sandbox.data) is not None
+        assert (sandbox.data / "identity.key").exists()
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,9 @@ import sys
 
 import pytest
 
-from tests.cli.commands.machine.test_init import machine  # noqa: F401
 from tests.cli.commands.teams.test_team import create, succeeds
 from tests.polling import wait_until
 
-# ruff: noqa: F811
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 
 
@@ -61,6 +59,7 @@ async def test_last_administrator_is_warned_before_anything_is_removed(machine):
     assert not ann.data.exists()
 
 
+@pytest.mark.usefixtures("node_processes")
 async def test_node_that_cannot_start_is_removed_with_a_warning(machine):
     ann = machine("ann")
     await create(ann)

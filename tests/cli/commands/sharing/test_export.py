@@ -20,32 +20,23 @@ from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.manifest import Manifest, sign_manifest
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.module_files import contents
-from tests.cli.world import COLOR, GREET, NEWER, World
+from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox, User
 from tests.proxy.fetch.test_upstream_block_check import MALWARE
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from tests.cli.runner import CommandResult
 
 # Not a main package, for which `go` would compile the whole runtime.
 APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'
 
 
-def app(world: World, module: ModuleVersion) -> Path:
+def app(sandbox: Sandbox, module: ModuleVersion) -> Path:
     """Create a project that imports greet and has no go.sum, so that `go` requests the checksum records."""
-    project = world.project(module, sums=False)
+    project = sandbox.project(module, sums=False)
     (project / "go.sum").unlink(missing_ok=True)
     (project / "app.go").write_text(APP)
     return project
-
-
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
 
 
 @pytest.fixture
@@ -55,61 +46,59 @@ def drive(tmp_path: Path) -> Path:
     return drive
 
 
-class OtherMachine:
+class OtherMachine(User):
     """Another machine, with its own home directory and no reachable upstream."""
 
-    def __init__(self, world: World, home: Path) -> None:
-        self.world = world
-        self.home = home
-        self.home.mkdir()
-        self.env = {
+    def __init__(self, sandbox: Sandbox, home: Path) -> None:
+        home.mkdir()
+        env = {
             "HOME": str(home),
             "P2PMODS_DATA": str(home / "data"),
             "P2PMODS_UPSTREAM": "http://127.0.0.1:9",
             "GOMODCACHE": str(home / "modcache"),
             "GOPATH": str(home / "go"),
         }
-
-    async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
-        return await self.world.p2pmods(*arguments, cwd=cwd, **{**self.env, **env})
+        super().__init__(sandbox, env)
 
     async def build(self, go: Path, project: Path, line: str, drive: Path) -> None:
         """Run the shell command `line` in the directory `drive`, then build the project in the same shell."""
-        env = {**os.environ, **self.world.env, **self.env, "GOFLAGS": "-modcacherw -mod=mod"}
+        env = {**os.environ, **self.sandbox.env, **self.env, "GOFLAGS": "-modcacherw -mod=mod"}
         command = f'{line} && cd "{project}" && "{go}" build .'
         done = await trio.run_process(["sh", "-ec", command], cwd=drive, env=env, capture_stderr=True, check=False)
         assert done.returncode == 0, done.stderr.decode()
 
 
 @pytest.fixture
-def other_machine(world: World, tmp_path: Path) -> OtherMachine:
-    return OtherMachine(world, tmp_path / "elsewhere")
+def other_machine(sandbox: Sandbox, tmp_path: Path) -> OtherMachine:
+    return OtherMachine(sandbox, tmp_path / "elsewhere")
 
 
 @pytest.mark.go
 @pytest.mark.posix("runs the printed command in sh")
 async def test_go_builds_on_another_machine_by_following_the_instructions(
-    world: World, other_machine: OtherMachine, drive: Path, go_command: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path, go_command: Path
 ) -> None:
-    done = await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
+    done = await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET, COLOR))
     assert done.status == 0, done.err
     assert "Exported 2 modules" in done.out
     line = next(line for line in (drive / "HOW-TO-BUILD.txt").read_text().splitlines() if "Linux" in line)
-    project = app(world, GREET)
-    request_count = len(world.upstream.requests)
+    project = app(sandbox, GREET)
+    request_count = len(sandbox.upstream.requests)
     await other_machine.build(go_command, project, line.partition(":  ")[2], drive)
-    assert (project / "go.sum").read_text() == world.sums[GREET]
-    assert len(world.upstream.requests) == request_count
+    assert (project / "go.sum").read_text() == sandbox.sums[GREET]
+    assert len(sandbox.upstream.requests) == request_count
 
 
 @pytest.mark.go
-async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(world: World, drive: Path) -> None:
-    project = world.project(GREET, COLOR)
-    assert (await world.p2pmods("get", cwd=project)).status == 0
-    with closing(sqlite3.connect(world.data / "index.sqlite")) as index, index:
+async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(
+    sandbox: Sandbox, drive: Path
+) -> None:
+    project = sandbox.project(GREET, COLOR)
+    assert (await sandbox.p2pmods("get", cwd=project)).status == 0
+    with closing(sqlite3.connect(sandbox.data / "index.sqlite")) as index, index:
         assert index.execute("UPDATE verdicts SET at = at - 25 * 3600").rowcount == 2
-    world.upstream.fault(f"{GREET.path}/@v/{GREET.version}.zip", MALWARE)
-    done = await world.p2pmods("export", drive, cwd=project)
+    sandbox.upstream.fault(f"{GREET.path}/@v/{GREET.version}.zip", MALWARE)
+    done = await sandbox.p2pmods("export", drive, cwd=project)
     assert done.status == 1
     assert f"has withdrawn {GREET} as malware" in done.err
     assert not (drive / FileKey(GREET, FileKind.ZIP).url_path).exists()
@@ -119,79 +108,80 @@ async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(
 @pytest.mark.go
 @pytest.mark.posix("runs the printed command in sh")
 async def test_go_that_saw_an_older_export_accepts_a_newer_one(
-    world: World, other_machine: OtherMachine, drive: Path, go_command: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path, go_command: Path
 ) -> None:
     line = 'export GOPROXY="file://$PWD"'
     for module, records in ((GREET, 700), (NEWER, 70_000)):
-        world.log.grow(records)
-        world.add(ModuleVersion("example.com/late", f"v1.0.{records}"))
+        sandbox.log.grow(records)
+        sandbox.add(ModuleVersion("example.com/late", f"v1.0.{records}"))
         # Looking up its record makes the node catch up with the log.
         late = ModuleVersion("example.com/late", f"v1.0.{records}")
-        done = await world.p2pmods("export", drive, cwd=world.project(module, late))
+        done = await sandbox.p2pmods("export", drive, cwd=sandbox.project(module, late))
         assert done.status == 0, done.err
-        project = app(world, module)
+        project = app(sandbox, module)
         await other_machine.build(go_command, project, line, drive)
-        assert (project / "go.sum").read_text() == world.sums[module]
+        assert (project / "go.sum").read_text() == sandbox.sums[module]
 
 
-async def test_unchanged_files_are_not_rewritten(world: World, drive: Path) -> None:
-    project = world.project(GREET)
-    assert "Unchanged" not in (await world.p2pmods("export", drive, cwd=project)).out
+async def test_unchanged_files_are_not_rewritten(sandbox: Sandbox, drive: Path) -> None:
+    project = sandbox.project(GREET)
+    assert "Unchanged" not in (await sandbox.p2pmods("export", drive, cwd=project)).out
     before = contents(drive)
     mod_file = drive / FileKey(GREET, FileKind.MOD).url_path
     first_written = mod_file.stat()
-    assert re.search("Unchanged.*: 1 module", (await world.p2pmods("export", drive, cwd=project)).out)
+    assert re.search("Unchanged.*: 1 module", (await sandbox.p2pmods("export", drive, cwd=project)).out)
     zip_file = drive / FileKey(GREET, FileKind.ZIP).url_path
     tampered = bytes(zip_file.stat().st_size)
     zip_file.write_bytes(tampered)
-    again = await world.p2pmods("export", drive, cwd=project)
+    again = await sandbox.p2pmods("export", drive, cwd=project)
     assert "Unchanged" not in again.out
     assert mod_file.stat().st_mtime_ns == first_written.st_mtime_ns
     assert contents(drive) == before
 
 
-async def test_unavailable_module_is_reported_and_the_rest_is_exported(world: World, drive: Path) -> None:
+async def test_unavailable_module_is_reported_and_the_rest_is_exported(sandbox: Sandbox, drive: Path) -> None:
     nowhere = ModuleVersion("example.com/nowhere", "v1.0.0")
-    done = await world.p2pmods("export", drive, str(GREET), str(nowhere))
+    done = await sandbox.p2pmods("export", drive, str(GREET), str(nowhere))
     assert done.status == 1
     assert f"{nowhere}: not found" in done.err
     assert "Exported 1 module (" in done.out
     assert (drive / FileKey(GREET, FileKind.ZIP).url_path).is_file()
 
 
+@pytest.mark.usefixtures("node_processes")  # Only the command must see the full disk.
 async def test_export_without_enough_space_fails_before_writing(
-    world: World, drive: Path, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: type("Usage", (), {"free": 1000}))
-    done = await world.p2pmods("export", drive, str(GREET))
+    done = await sandbox.p2pmods("export", drive, str(GREET))
     assert done.status == 1
     assert re.fullmatch("p2pmods: not enough space .* 1.0 kB free\nhint: .*\n", done.err)
     assert contents(drive) == {}
 
 
 async def test_another_node_imports_and_verifies_an_export(
-    world: World, other_machine: OtherMachine, drive: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
 ) -> None:
-    await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
-    imported = await other_machine.p2pmods("import", drive, "--offline")
+    await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET, COLOR))
+    imported = await other_machine.run("import", drive, "--offline")
     assert imported.status == 0, imported.err
     assert imported.out.startswith("Imported 2 modules (")
-    again = await other_machine.p2pmods("import", drive, "--offline")
+    again = await other_machine.run("import", drive, "--offline")
     assert again.out.startswith("Imported 0 modules")
     assert "Already cached: 2 modules" in again.out
-    why = json.loads((await other_machine.p2pmods("why", str(GREET), "--json")).out)
+    why = json.loads((await other_machine.run("why", str(GREET), "--json")).out)
     assert {file["name"]: file["proven"] for file in why["files"]} == {"info": False, "mod": True, "zip": True}
     assert {(file["source"]["kind"], file["source"]["id"]) for file in why["files"]} == {("import", str(drive))}
 
 
 @pytest.mark.go
 async def test_an_import_serves_a_build_offline(
-    world: World, other_machine: OtherMachine, drive: Path, go_command: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path, go_command: Path
 ) -> None:
-    await world.p2pmods("export", drive, cwd=world.project(GREET))
-    await other_machine.p2pmods("import", drive, "--offline")
-    project = app(world, GREET)
-    built = await other_machine.p2pmods(
+    await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET))
+    await other_machine.run("import", drive, "--offline")
+    project = app(sandbox, GREET)
+    built = await other_machine.run(
         "run", "--offline", "--", str(go_command), "build", "-mod=mod", ".", cwd=project, GOFLAGS="-modcacherw"
     )
     assert built.status == 0, built.err
@@ -199,64 +189,64 @@ async def test_an_import_serves_a_build_offline(
 
 
 async def test_toolchain_is_imported_only_with_its_checksum_record(
-    world: World, other_machine: OtherMachine, drive: Path, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.plan9-arm")
-    world.add(toolchain)
+    sandbox.add(toolchain)
     monkeypatch.setattr(
         "p2pmods.cli.modules.get_with_go.find_real_go", lambda _: pytest.fail("its packages are loaded")
     )
-    done = await world.p2pmods("export", drive, str(toolchain))
+    done = await sandbox.p2pmods("export", drive, str(toolchain))
     assert done.status == 0, done.err
     sumdb = drive / "sumdb"
     sumdb.rename(drive / "elsewhere")
-    refused = await other_machine.p2pmods("import", drive, "--offline")
+    refused = await other_machine.run("import", drive, "--offline")
     assert f"cannot import {toolchain}:" in refused.err
     assert "cannot verify the toolchain" in refused.err
     (drive / "elsewhere").rename(sumdb)
-    assert (await other_machine.p2pmods("import", drive, "--offline")).out.startswith("Imported 1 module (")
+    assert (await other_machine.run("import", drive, "--offline")).out.startswith("Imported 1 module (")
 
 
 async def test_tampered_zip_is_rejected_and_the_rest_is_imported(
-    world: World, other_machine: OtherMachine, drive: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
 ) -> None:
-    await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
+    await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET, COLOR))
     bad = make_module_zip(GREET, {"go.mod": b"module example.com/greet\n", "greet.go": b"package evil\n"})
     (drive / FileKey(GREET, FileKind.ZIP).url_path).write_bytes(bad)
-    imported = await other_machine.p2pmods("import", drive, "--offline")
+    imported = await other_machine.run("import", drive, "--offline")
     assert imported.status == 1
     assert imported.out.startswith("Imported 1 module (")
     assert "Rejected: 1 module" in imported.out
     assert imported.err.count("\n") == 1
     assert imported.err.startswith(f"p2pmods: cannot import {GREET}: checksum mismatch")
-    assert world.sums[GREET].split()[2] in imported.err
+    assert sandbox.sums[GREET].split()[2] in imported.err
 
 
 async def test_unverifiable_import_is_served_only_to_builds_with_its_hash_in_go_sum(
-    world: World, other_machine: OtherMachine, drive: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
 ) -> None:
     secret = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
-    done = await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR), **secret)
+    done = await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET, COLOR), **secret)
     assert done.status == 0, done.err
     assert re.search(f"warning: .*private modules: {GREET}$", done.err)
     assert "GONOPROXY=none" in (drive / "HOW-TO-BUILD.txt").read_text()
     assert not [name for name in contents(drive) if name.startswith("sumdb/") and "greet" in name]
-    imported = await other_machine.p2pmods("import", drive, "--offline", **secret)
+    imported = await other_machine.run("import", drive, "--offline", **secret)
     assert re.search("without verification: 1 module.*go.sum", imported.out)
-    others = await other_machine.p2pmods("get", str(GREET), "--offline", **secret)
+    others = await other_machine.run("get", str(GREET), "--offline", **secret)
     assert others.status == 1
-    pinned = await other_machine.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
+    pinned = await other_machine.run("get", sandbox.project(GREET) / "go.sum", "--offline", "--json", **secret)
     assert {f"{GREET}.zip", f"{GREET}.mod"}.isdisjoint(
         failure["name"] for failure in json.loads(pinned.out)["failed"]
     )
 
 
 async def test_private_module_is_imported_if_a_trusted_signer_signed_it(
-    world: World, other_machine: OtherMachine, drive: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
 ) -> None:
     private = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
-    await world.p2pmods("export", drive, cwd=world.project(GREET), **private)
-    zip_line, mod_line = world.sums[GREET].splitlines()
+    await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET), **private)
+    zip_line, mod_line = sandbox.sums[GREET].splitlines()
     teammate, unknown_signer = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
     trusting = {**private, "P2PMODS_SIGNERS": node_id(teammate)}
     for key, expected in (
@@ -265,33 +255,33 @@ async def test_private_module_is_imported_if_a_trusted_signer_signed_it(
     ):
         signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
         (drive / manifest_name(GREET)).write_bytes(signed.note)
-        imported = await other_machine.p2pmods("import", drive, "--offline", **trusting)
+        imported = await other_machine.run("import", drive, "--offline", **trusting)
         assert imported.out.startswith(expected), imported
-    why = json.loads((await other_machine.p2pmods("why", str(GREET), "--json")).out)
+    why = json.loads((await other_machine.run("why", str(GREET), "--json")).out)
     assert {"kind": "signed", "signers": [node_id(teammate)]} in why["files"][2]["evidence"]
 
 
 @pytest.mark.posix("symbolic links")
 async def test_symbolic_links_on_the_drive_are_not_followed(
-    world: World, other_machine: OtherMachine, drive: Path
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
 ) -> None:
-    outside = world.home / "outside"
+    outside = sandbox.home / "outside"
     outside.mkdir()
     (drive / "example.com").symlink_to(outside)
-    refused = await world.p2pmods("export", drive, str(GREET))
+    refused = await sandbox.p2pmods("export", drive, str(GREET))
     assert refused.status == 1
     assert "symbolic link" in refused.err
     assert not list(outside.iterdir())
     (outside / "greet" / "@v").mkdir(parents=True)
     (outside / "greet" / "@v" / "v1.0.0.mod").write_text("module example.com/greet\n")
-    nothing = await other_machine.p2pmods("import", drive, "--offline")
+    nothing = await other_machine.run("import", drive, "--offline")
     assert (nothing.status, "because it is a link" in nothing.err) == (1, True)
 
 
 async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
-    world: World, other_machine: OtherMachine, drive: Path, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
+    await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET, COLOR))
     for number in range(BATCH_SIZE - 1):  # These sort first, and almost fill the first batch.
         module = ModuleVersion("a.example/early", f"v1.0.{number}")
         info = drive / FileKey(module, FileKind.INFO).url_path
@@ -300,10 +290,10 @@ async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
     color = drive / FileKey(COLOR, FileKind.MOD).url_path
     monkeypatch.setattr(Totals, "add", lambda *_: drive.rename(drive.with_name("pulled out")))  # after each batch
     assert color.is_file()
-    gone = await other_machine.p2pmods("import", drive, "--offline")
+    gone = await other_machine.run("import", drive, "--offline")
     assert gone.status == 1
     assert gone.err.startswith(f"p2pmods: cannot read {drive}: it disappeared")
-    held = json.loads((await other_machine.p2pmods("status", "--json")).out)["held"]
+    held = json.loads((await other_machine.run("status", "--json")).out)["held"]
     assert held["modules"] == 1
 
 

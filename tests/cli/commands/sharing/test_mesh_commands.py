@@ -1,9 +1,9 @@
-"""Tests for the peer sharing commands, against real nodes in separate processes that connect over loopback."""
+"""Tests for the peer sharing commands, against real nodes that connect over loopback."""
 
 from __future__ import annotations
 
 import json
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +15,7 @@ from p2pmods.cli.commands.sharing.peers_offered_pause import format_offered, for
 from p2pmods.cli.report.live_status import status_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import row, squeezed
-from tests.cli.world import COLOR, GREET, World, read_until
+from tests.cli.sandbox import COLOR, GREET, Sandbox, read_until
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -30,41 +30,40 @@ MESH_ENV: dict[str, Any] = {
 }
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
 class Cluster:
     """Nodes that are configured with each other's addresses. Each has a data directory named after it."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox = sandbox
 
     def data(self, name: str) -> Path:
-        return self.world.home / name
+        return self.sandbox.home / name
 
     def node_file(self, name: str) -> dict[str, Any]:
         node_file: dict[str, Any] = json.loads((self.data(name) / "node.json").read_text())
         return node_file
 
+    def node(self, name: str, *known: str, **env: str) -> AbstractContextManager[None]:
+        """Run a node during the block, connected to `known`."""
+        if known:
+            env["P2PMODS_PEERS"] = ",".join(self.node_file(other)["peer"] for other in known)
+        return self.sandbox.node(P2PMODS_DATA=str(self.data(name)), **MESH_ENV | env)
+
     @contextmanager
     def up(self, name: str, *known: str, flags: tuple[str, ...] = ()) -> Iterator[list[str]]:
-        """Run a node during the block, connected to `known`, and yield its startup output."""
+        """Like `node`, but run `p2pmods up` in a separate process, and yield its startup output."""
         peers = [part for other in known for part in ("--peer", self.node_file(other)["peer"])]
-        with self.world.started("up", "--data", self.data(name), *peers, *flags, **MESH_ENV) as process:
+        with self.sandbox.started("up", "--data", self.data(name), *peers, *flags, **MESH_ENV) as process:
             yield read_until(process, "ready ")
 
     async def run_json(self, name: str, *command: str | Path) -> Any:
         """Run a command for the node `name` with `--json`, and return the decoded output."""
-        result = await self.world.p2pmods(*command, "--json", "--data", self.data(name))
+        result = await self.sandbox.p2pmods(*command, "--json", "--data", self.data(name))
         assert result.out, result.err
         return json.loads(result.out)
 
     async def run_text(self, name: str, *command: str | Path, status: int = 0) -> str:
-        result = await self.world.p2pmods(*command, "--data", self.data(name))
+        result = await self.sandbox.p2pmods(*command, "--data", self.data(name))
         assert result.status == status, result
         return result.out + result.err
 
@@ -80,10 +79,10 @@ class Cluster:
 
 
 @pytest.fixture
-async def cluster(world: World) -> AsyncIterator[Cluster]:
+async def cluster(sandbox: Sandbox) -> AsyncIterator[Cluster]:
     """Two nodes, ann and bob, that are connected to each other."""
-    cluster = Cluster(world)
-    with cluster.up("ann"), cluster.up("bob", "ann"):
+    cluster = Cluster(sandbox)
+    with cluster.node("ann"), cluster.node("bob", "ann"):
         for name in ("ann", "bob"):
             await cluster.wait(name, "peers", lambda report: [p["state"] for p in report["peers"]] == ["alive"])
         yield cluster
@@ -99,7 +98,7 @@ async def test_peers_lists_connected_peers_and_their_traffic(cluster: Cluster) -
     assert ann["address"] == cluster.node_file("ann")["peer"]
     assert (ann["swarm"], ann["state"]) == ("tests", "alive")
     assert ann["rtt_ms"] > 0
-    zip_size = len(cluster.world.upstream.files["/example.com/greet/@v/v1.0.0.zip"])
+    zip_size = len(cluster.sandbox.upstream.files["/example.com/greet/@v/v1.0.0.zip"])
     assert ann["received"]["bytes"] >= zip_size
     [bob] = (await cluster.run_json("ann", "peers"))["peers"]
     assert bob["given"]["files"] >= ann["received"]["files"] >= 1
@@ -109,9 +108,9 @@ async def test_peers_lists_connected_peers_and_their_traffic(cluster: Cluster) -
     assert ann["address"] in output
 
 
-async def test_peer_is_shown_by_its_name_in_every_command(world: World) -> None:
-    cluster = Cluster(world)
-    with cluster.up("bob"), cluster.up("ann", "bob", flags=("--name", "Ada's laptop")) as output:
+async def test_peer_is_shown_by_its_name_in_every_command(sandbox: Sandbox) -> None:
+    cluster = Cluster(sandbox)
+    with cluster.node("bob"), cluster.up("ann", "bob", flags=("--name", "Ada's laptop")) as output:
         assert row("\n".join(output), "Node name").startswith("Ada's laptop (visible to")
         assert row(await cluster.run_text("ann", "status", "--verbose"), "Name") == "Ada's laptop"
         await cluster.run_text("ann", "get", str(GREET))
@@ -156,21 +155,21 @@ async def test_paused_node_neither_offers_nor_uploads_until_resumed(cluster: Clu
     assert {file["module"] for file in offered["files"]} == {GREET.path, COLOR.path}
 
 
-async def test_seed_serves_a_module_after_its_source_and_the_upstream_are_gone(world: World) -> None:
-    cluster = Cluster(world)
+async def test_seed_serves_a_module_after_its_source_and_the_upstream_are_gone(sandbox: Sandbox) -> None:
+    cluster = Cluster(sandbox)
     with cluster.up("seed", flags=("--seed", "--disk-limit", "2GB")) as output:
         assert row("\n".join(output), "Cache") == "0 modules, 0 B (limit 2.0 GB)"
         assert "copies" in row("\n".join(output), "Seed")
-        with cluster.up("ann", "seed"):
+        with cluster.node("ann", "seed"):
             await cluster.wait("seed", "peers", lambda report: [p["state"] for p in report["peers"]] == ["alive"])
             assert "1 module from upstream" in await cluster.run_text("ann", "get", str(GREET))
             report = await cluster.wait("seed", "status", lambda report: report["mesh"]["seed"]["copied"] == 1)
             assert report["mesh"]["seed"] == {"copied": 1, "waiting": 0, "problem": None}
             assert row(await cluster.run_text("seed", "status", "--verbose"), "Seed") == "1 module copied, 0 queued"
             await cluster.wait("seed", "offered", lambda report: len(report["files"]) == 2)
-        requests = list(world.upstream.requests)
-        world.upstream.fault("", faults.status(500))
-        with cluster.up("bob", "seed"):
+        requests = list(sandbox.upstream.requests)
+        sandbox.upstream.fault("", faults.status(500))
+        with cluster.node("bob", "seed"):
             await cluster.wait("bob", "peers", lambda report: "alive" in [p["state"] for p in report["peers"]])
             assert "1 module from 1 teammate (" in await cluster.run_text("bob", "get", str(GREET))
     assert sum(path.endswith("greet/@v/v1.0.0.zip") for path in requests) == 1
@@ -178,7 +177,7 @@ async def test_seed_serves_a_module_after_its_source_and_the_upstream_are_gone(w
 
 
 async def test_check_reports_files_on_a_peer_as_missing(cluster: Cluster) -> None:
-    project = cluster.world.project(GREET, COLOR)
+    project = cluster.sandbox.project(GREET, COLOR)
     await cluster.run_text("ann", "get", str(GREET))
     ann = cluster.node_file("ann")["node_id"]
     report = await cluster.wait("bob", ("check", project), lambda report: report["peer"])
@@ -202,22 +201,22 @@ async def test_source_of_a_file_from_a_peer_is_its_node_id(cluster: Cluster) -> 
     assert f"Source peer {ann}" in squeezed(await cluster.run_text("bob", "why", str(GREET)))
 
 
-async def test_error_names_the_peer_that_last_had_the_module(world: World) -> None:
-    cluster = Cluster(world)
-    project = world.project(GREET)
-    with cluster.up("bob"):
-        with cluster.up("ann", "bob", flags=("--name", "Ada's laptop")):
+async def test_error_names_the_peer_that_last_had_the_module(sandbox: Sandbox) -> None:
+    cluster = Cluster(sandbox)
+    project = sandbox.project(GREET)
+    with cluster.node("bob"):
+        with cluster.node("ann", "bob", P2PMODS_NAME="Ada's laptop"):
             await cluster.run_text("ann", "get", str(GREET))
             await cluster.wait("bob", ("check", project), lambda report: f"{GREET}.zip" in report["peer"])
-        world.upstream.fault("/example.com/", faults.status(500))
-        result = await world.p2pmods("get", str(GREET), "--data", cluster.data("bob"))
+        sandbox.upstream.fault("/example.com/", faults.status(500))
+        result = await sandbox.p2pmods("get", str(GREET), "--data", cluster.data("bob"))
     assert result.status == 1
     assert "last seen on Ada's laptop" in result.err
 
 
-async def test_up_prints_the_swarm_the_peer_address_and_what_is_shared(world: World) -> None:
-    cluster = Cluster(world)
-    with cluster.up("ann"), cluster.up("bob", "ann") as lines:
+async def test_up_prints_the_swarm_the_peer_address_and_what_is_shared(sandbox: Sandbox) -> None:
+    cluster = Cluster(sandbox)
+    with cluster.node("ann"), cluster.up("bob", "ann") as lines:
         output = "\n".join(lines)
         peer = cluster.node_file("bob")["peer"]
     assert row(output, "Swarm") == "tests (team)"
@@ -228,8 +227,8 @@ async def test_up_prints_the_swarm_the_peer_address_and_what_is_shared(world: Wo
     assert SECRET not in output
 
 
-async def test_no_node_no_peers_and_sharing_off_have_distinct_messages(world: World) -> None:
-    cluster = Cluster(world)
+async def test_no_node_no_peers_and_sharing_off_have_distinct_messages(sandbox: Sandbox) -> None:
+    cluster = Cluster(sandbox)
     assert "not running" in await cluster.run_text("ann", "peers")
     assert await cluster.run_json("ann", "peers") == {
         "mesh": {"state": "off", "problem": "the node is not running"},
@@ -237,23 +236,22 @@ async def test_no_node_no_peers_and_sharing_off_have_distinct_messages(world: Wo
     }
     assert "not running" in await cluster.run_text("ann", "pause", status=1)
     assert "not running" in await cluster.run_text("ann", "offered", status=1)
-    with cluster.up("ann"):
+    with cluster.node("ann"):
         assert "none online" in await cluster.run_text("ann", "peers")
         assert "Nothing is offered yet" in await cluster.run_text("ann", "offered")
-    with world.started("up", "--data", cluster.data("ann")) as process:
-        await trio.to_thread.run_sync(read_until, process, "ready ")
+    with sandbox.node(P2PMODS_DATA=str(cluster.data("ann"))):
         assert "--no-mesh" in row(await cluster.run_text("ann", "peers"), "Peer sharing")
         assert "cannot pause" in await cluster.run_text("ann", "pause", status=1)
         assert (await cluster.run_json("ann", "status"))["peer"] is None
 
 
-async def test_the_public_swarm_is_not_joined_with_another_checksum_database(world: World) -> None:
-    result = [line async for line in _start_lines(world, **{**MESH_ENV, "P2PMODS_SWARM": "public"})]
+async def test_the_public_swarm_is_not_joined_with_another_checksum_database(sandbox: Sandbox) -> None:
+    result = [line async for line in _start_lines(sandbox, **{**MESH_ENV, "P2PMODS_SWARM": "public"})]
     assert row("\n".join(result), "Peer sharing").startswith("off: the public swarm does not support")
 
 
-async def _start_lines(world: World, **env: Any) -> AsyncIterator[str]:
-    with world.started("up", **env) as process:
+async def _start_lines(sandbox: Sandbox, **env: Any) -> AsyncIterator[str]:
+    with sandbox.started("up", **env) as process:
         for line in await trio.to_thread.run_sync(read_until, process, "ready "):
             yield line
 

@@ -10,7 +10,6 @@ import subprocess
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import trio
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.modules.make_zip import module_zip
@@ -18,12 +17,13 @@ from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.zipcheck import check_module_zip
 from tests.cli.runner import p2pmods_in_process
-from tests.cli.world import World, read_until
 from tests.scripts import require_git
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import Callable
     from pathlib import Path
+
+    from tests.cli.sandbox import Sandbox
 
 LIB = "git.corp.example/lib.git"
 CODE = 'package lib\n\nfunc Hello() string { return "hello" }\n'
@@ -239,25 +239,18 @@ def test_upload_token_is_stable_and_private(home: Path) -> None:
         assert stat.S_IMODE((data / "publish.json").stat().st_mode) == 0o600
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
 @pytest.mark.go
 async def test_line_endings_that_git_converts_are_published_as_go_sees_them(
-    world: World, repository: Path, go_command: Path
+    sandbox: Sandbox, repository: Path, go_command: Path
 ) -> None:
     write(repository, {".gitattributes": "* text=auto eol=crlf\n"})
     commit(repository)
     git(repository, "tag", "v1.0.0")
-    published = await world.p2pmods("publish", "v1.0.0", "--json", cwd=repository, GOPRIVATE="git.corp.example")
+    published = await sandbox.p2pmods("publish", "v1.0.0", "--json", cwd=repository, GOPRIVATE="git.corp.example")
     assert published.status == 0, published.err
-    [pushed] = downloaded(repository, world.home, go_command, f"{LIB}@v1.0.0")
+    [pushed] = downloaded(repository, sandbox.home, go_command, f"{LIB}@v1.0.0")
     assert json.loads(published.out)["h1"] == pushed["Sum"]
-    mod = world.data / "modules" / LIB / "@v" / "v1.0.0.mod"
+    mod = sandbox.data / "modules" / LIB / "@v" / "v1.0.0.mod"
     assert hash_go_mod(mod.read_bytes()) == pushed["GoModSum"]
 
 
@@ -272,25 +265,24 @@ def test_git_error_about_dubious_ownership_is_passed_on(repository: Path) -> Non
 
 
 @pytest.mark.go
-async def test_published_module_builds_offline(world: World, repository: Path, go_command: Path) -> None:
+async def test_published_module_builds_offline(sandbox: Sandbox, repository: Path, go_command: Path) -> None:
     private = {"GOPRIVATE": "git.corp.example"}
-    with world.started("up", "--offline", **private) as node:
-        await trio.to_thread.run_sync(read_until, node, "ready ")
-        published = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
+    with sandbox.node(P2PMODS_OFFLINE="true", **private):
+        published = await sandbox.p2pmods("publish", "v1.0.0", cwd=repository, **private)
         assert (published.status, published.out.splitlines()[0]) == (0, f"Published {LIB}@v1.0.0."), published.err
         assert "p2pmods team create NAME" in published.err
-        again = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
+        again = await sandbox.p2pmods("publish", "v1.0.0", cwd=repository, **private)
         assert (again.status, "with the same content" in again.out) == (0, True)
         write(repository, {"lib.go": "package lib // nothing else\n"})
         commit(repository)
-        other = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
+        other = await sandbox.p2pmods("publish", "v1.0.0", cwd=repository, **private)
         assert (other.status, "publish a new version" in other.err) == (1, True)
-        app = world.home / "app"
+        app = sandbox.home / "app"
         write(app, {"go.mod": "module example.com/app\n\ngo 1.21\n"})
         # Not a main package, for which `go` would compile the whole runtime.
         write(app, {"app.go": f'package app\n\nimport lib "{LIB}"\n\nvar Text string = lib.Hello()\n'})
         suggested = f"p2pmods run -- go get {LIB}@v1.0.0"
         assert published.out.splitlines()[-1].endswith(suggested), "this must work even without a team"
         for command in (("get", f"{LIB}@v1.0.0"), ("build", ".")):
-            result = await world.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
+            result = await sandbox.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
             assert result.status == 0, result.err

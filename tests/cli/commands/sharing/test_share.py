@@ -11,39 +11,33 @@ import trio
 
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.cli.reports import is_one_error
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, read_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
     from pathlib import Path
 
 APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
 @pytest.mark.go
 @pytest.mark.posix("runs the printed command in sh")
-async def test_guest_builds_with_the_printed_goproxy_setting(world: World, tmp_path: Path, go_command: Path) -> None:
-    assert (await world.p2pmods("get", GREET.path)).status == 0
+async def test_guest_builds_with_the_printed_goproxy_setting(
+    sandbox: Sandbox, tmp_path: Path, go_command: Path
+) -> None:
+    assert (await sandbox.p2pmods("get", GREET.path)).status == 0
     guest = tmp_path / "guest"
     guest.mkdir()
     (guest / "go.mod").write_text("module example.com/app\n\ngo 1.21\n")
     (guest / "app.go").write_text(APP)
-    with world.started("share", "--address", "127.0.0.1") as host:
+    with sandbox.started("share", "--address", "127.0.0.1") as host:
         line = (await trio.to_thread.run_sync(read_until, host, "    export"))[-1]
-        request_count = len(world.upstream.requests)
-        env = {**os.environ, **world.env, "GOMODCACHE": str(guest / "mod"), "GOPATH": str(guest / "go")}
+        request_count = len(sandbox.upstream.requests)
+        env = {**os.environ, **sandbox.env, "GOMODCACHE": str(guest / "mod"), "GOPATH": str(guest / "go")}
         command = f'{line} && "{go_command}" get {GREET.path} && "{go_command}" build .'
         done = await trio.run_process(["sh", "-ec", command], cwd=guest, env=env, capture_stderr=True, check=False)
         assert done.returncode == 0, done.stderr.decode()
         assert "v1.1.0" in (guest / "go.sum").read_text()
-        assert len(world.upstream.requests) == request_count
+        assert len(sandbox.upstream.requests) == request_count
         await trio.to_thread.run_sync(read_until, host, "127.0.0.1 started")
         host.send_signal(signal.SIGINT)
         out, err = await trio.to_thread.run_sync(host.communicate)
@@ -52,29 +46,37 @@ async def test_guest_builds_with_the_printed_goproxy_setting(world: World, tmp_p
     assert host.returncode == 0
 
 
-async def test_toolchains_are_downloaded_before_sharing_starts(world: World) -> None:
+async def test_toolchains_are_downloaded_before_sharing_starts(sandbox: Sandbox) -> None:
     machines = ("linux-amd64", "linux-arm64")
     wanted = [f"v0.0.1-go1.99.{patch}.{machine}" for patch in (9, 0, 10) for machine in machines]
     for version in wanted:
-        world.add(ModuleVersion("golang.org/toolchain", version))
-    with world.started("share", "--get", "go1.99", "--for", "linux", "--address", "127.0.0.1") as host:
+        sandbox.add(ModuleVersion("golang.org/toolchain", version))
+    with (
+        sandbox.node(),
+        sandbox.started("share", "--get", "go1.99", "--for", "linux", "--address", "127.0.0.1") as host,
+    ):
         lines = await trio.to_thread.run_sync(read_until, host, "    export")
         assert lines[0].startswith("4 modules")
-    requested = [path for path in world.upstream.requests if path.endswith(".zip")]
+    requested = [path for path in sandbox.upstream.requests if path.endswith(".zip")]
     assert sorted(requested) == [f"/golang.org/toolchain/@v/{version}.zip" for version in wanted[2:]]
 
 
 @pytest.mark.go
-async def test_local_go_version_is_downloaded_too(world: World, go_command: Path) -> None:
+async def test_local_go_version_is_downloaded_too(sandbox: Sandbox, go_command: Path) -> None:
     done = await trio.run_process([str(go_command), "env", "GOVERSION"], capture_stdout=True)
     local_version = done.stdout.decode().strip()
     release = local_version.rpartition(".")[0]
     for name in (f"{release}.0", local_version, f"{release}.99"):
-        world.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-amd64"))
-        world.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-arm64"))
-    with world.started("share", "--get", release, "--for", "linux", "--address", "127.0.0.1") as host:
+        sandbox.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-amd64"))
+        sandbox.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-arm64"))
+    with (
+        sandbox.node(),
+        sandbox.started("share", "--get", release, "--for", "linux", "--address", "127.0.0.1") as host,
+    ):
         await trio.to_thread.run_sync(read_until, host, "    export")
-    requested = {path.partition("-")[2].rpartition(".linux")[0] for path in world.upstream.requests if ".zip" in path}
+    requested = {
+        path.partition("-")[2].rpartition(".linux")[0] for path in sandbox.upstream.requests if ".zip" in path
+    }
     assert requested == {f"{release}.0", local_version, f"{release}.99"}
 
 
@@ -86,8 +88,8 @@ async def test_local_go_version_is_downloaded_too(world: World, go_command: Path
         (["--address", "192.0.2.1"], "192.0.2.1"),
     ],
 )
-async def test_invalid_share_flags_give_one_error(world: World, flags: list[str], expected: str) -> None:
-    done = await world.p2pmods("share", *flags)
+async def test_invalid_share_flags_give_one_error(sandbox: Sandbox, flags: list[str], expected: str) -> None:
+    done = await sandbox.p2pmods("share", *flags)
     assert done.status != 0
     assert expected in done.err
     assert is_one_error(done.err)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import re
 import subprocess
-import sys
-from types import SimpleNamespace
 
 import pytest
+import structlog.testing
 import trio
 
 from p2pmods.cli.commands.teams.build_cache import turn_on
@@ -18,7 +16,7 @@ from p2pmods.cli.go import trimpath
 from p2pmods.cli.rollback import Rollback
 from p2pmods.config.build_cache_switch import is_on
 from tests.builds.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
-from tests.cli.runner import p2pmods, p2pmods_in_process
+from tests.cli.runner import answer, p2pmods_in_process
 from tests.world import open_cluster, open_world
 
 pytestmark = pytest.mark.go
@@ -81,7 +79,7 @@ def test_nothing_changes_if_go_would_not_accept_the_new_flags(tmp_path, env):
     ],
 )
 def test_on_asks_for_confirmation_on_a_terminal(tmp_path, env, monkeypatch, flags, answers, is_enabled, has_trimpath):
-    monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=io.StringIO(answers).readline))
+    answer(monkeypatch, answers)
     status = p2pmods_in_process("build-cache", "on", *flags, env=env).status
     assert (status == 0, is_on(tmp_path / "data"), (tmp_path / "env").exists()) == (
         is_enabled,
@@ -169,7 +167,8 @@ async def test_get_build_downloads_compiled_packages_and_commands_report_them(tm
 
         async def run_command(*arguments):
             env = bob.env | {"P2PMODS_DATA": str(bob.client.node.config.data)}
-            done = await trio.to_thread.run_sync(lambda: p2pmods(*arguments, env=env, cwd=bob.project))
+            with structlog.testing.capture_logs():  # The nodes would log to the command's standard output.
+                done = await trio.to_thread.run_sync(lambda: p2pmods_in_process(*arguments, env=env, cwd=bob.project))
             assert done.status == 0, done.err
             return done.out
 

@@ -8,11 +8,9 @@ import sys
 import pytest
 
 from p2pmods.config.team_document import document_path, policy_copy_path
-from tests.cli.commands.machine.test_init import machine  # noqa: F401
 from tests.cli.commands.teams.test_team import create, fails, succeeds
-from tests.cli.world import GREET
+from tests.cli.sandbox import GREET
 
-# ruff: noqa: F811
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 UNKNOWN = "the policy of team office is unknown"
 PREVIOUS = "so the previous one applies"
@@ -21,7 +19,7 @@ PREVIOUS = "so the previous one applies"
 async def test_commands_report_a_damaged_document_whether_or_not_the_node_runs(machine):
     ann = machine("ann")
     await create(ann)
-    project, file = ann.world.project(GREET), ann.home / "policy.toml"
+    project, file = ann.sandbox.project(GREET), ann.home / "policy.toml"
     await succeeds(ann, "get", str(project))
     file.write_text(f'deny = "{GREET.path}"')
     await ann.set_up("team", "policy", "set", str(file))
@@ -67,4 +65,6 @@ async def test_job_without_the_latest_policy_says_so_and_keeps_the_exit_status(m
     await succeeds(ann, "stop")
     assert f"{PREVIOUS}: no member is reachable" in await warnings(cached, 0)
     assert UNKNOWN in await warnings(fresh, 3)
-    assert "cannot get the policy" in await fails(fresh, "check", str(ann.world.project(GREET)), P2PMODS_SWARM=value)
+    assert "cannot get the policy" in await fails(
+        fresh, "check", str(ann.sandbox.project(GREET)), P2PMODS_SWARM=value
+    )

@@ -6,10 +6,8 @@ import sys
 
 import pytest
 
-from tests.cli.commands.machine.test_init import machine  # noqa: F401
 from tests.cli.commands.teams.test_team import create, fails, succeeds
 
-# ruff: noqa: F811
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 
 

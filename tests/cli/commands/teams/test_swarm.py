@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import trio
 
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.client.control_api import NodeRefused
@@ -17,39 +16,27 @@ from p2pmods.cli.main import run
 from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import is_one_error
-from tests.cli.world import GREET, World, read_until
+from tests.cli.sandbox import GREET, Sandbox, User
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from tests.cli.runner import CommandResult
+    from contextlib import AbstractContextManager
 
 
-@pytest.fixture
-async def world(home: Path) -> AsyncIterator[World]:
-    world = World(home)
-    async with world.upstream.running():
-        yield world
-
-
-class Person:
+class Person(User):
     """A user with a machine of their own, whose node is the only member of the swarm in its settings."""
 
-    def __init__(self, world: World, name: str) -> None:
-        self.world = world
-        self.env = {
-            "P2PMODS_DATA": str(world.home / name),
+    def __init__(self, sandbox: Sandbox, name: str) -> None:
+        env = {
+            "P2PMODS_DATA": str(sandbox.home / name),
             "P2PMODS_MESH": "on",
             "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
             "P2PMODS_SWARM": f"{name}:{'5a' * 32}",
         }
+        super().__init__(sandbox, env)
 
-    async def run(self, *arguments: str | Path, **env: str) -> CommandResult:
-        return await self.world.p2pmods(*arguments, **{**self.env, **env})
-
-    def up(self) -> Any:
-        return self.world.started("up", **self.env)
+    def node(self) -> AbstractContextManager[None]:
+        return self.sandbox.node(**self.env)
 
     async def swarms(self) -> list[dict[str, Any]]:
         result = await self.run("swarm", "list", "--json")
@@ -58,22 +45,22 @@ class Person:
 
 
 @pytest.fixture
-def ann(world: World) -> Person:
-    return Person(world, "ann")
+def ann(sandbox: Sandbox) -> Person:
+    return Person(sandbox, "ann")
 
 
 @pytest.fixture
-def bob(world: World) -> Person:
-    return Person(world, "bob")
+def bob(sandbox: Sandbox) -> Person:
+    return Person(sandbox, "bob")
 
 
-async def test_create_and_join_give_access_to_the_cache_of_a_teammate(world: World, ann: Person, bob: Person) -> None:
-    project = world.project(GREET)
-    with ann.up() as ann_process, bob.up() as bob_process:
-        for process in (ann_process, bob_process):
-            await trio.to_thread.run_sync(read_until, process, "ready ")
+async def test_create_and_join_give_access_to_the_cache_of_a_teammate(
+    sandbox: Sandbox, ann: Person, bob: Person
+) -> None:
+    project = sandbox.project(GREET)
+    with ann.node(), bob.node():
         assert (await ann.run("get", str(GREET))).status == 0
-        world.upstream.fault("", faults.status(500))
+        sandbox.upstream.fault("", faults.status(500))
         created = await ann.run("swarm", "create", "office")
         invite = created.out.splitlines()[-1]
         assert invite.startswith("p2pmods swarm join office:")
@@ -94,11 +81,9 @@ async def test_invite_without_a_running_node_has_the_address_of_the_next_start(a
     assert "not running" in created.out
     [peer] = parse_invite(created.out.splitlines()[-1]).peers
     assert (await bob.run("swarm", "join", created.out.splitlines()[-1])).status == 0
-    with ann.up() as process:
-        await trio.to_thread.run_sync(read_until, process, "ready ")
+    with ann.node():
         assert (await ann.swarms())[-1]["address"] == str(peer)
-        with bob.up() as other:
-            await trio.to_thread.run_sync(read_until, other, "ready ")
+        with bob.node():
 
             async def is_connected() -> bool:
                 return (await bob.swarms())[-1]["members"] == 1
@@ -107,12 +92,10 @@ async def test_invite_without_a_running_node_has_the_address_of_the_next_start(a
 
 
 async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
-    world: World, ann: Person, bob: Person
+    sandbox: Sandbox, ann: Person, bob: Person
 ) -> None:
-    cat = Person(world, "cat")
-    with ann.up() as ann_process, bob.up() as bob_process:
-        for process in (ann_process, bob_process):
-            await trio.to_thread.run_sync(read_until, process, "ready ")
+    cat = Person(sandbox, "cat")
+    with ann.node(), bob.node():
         await ann.run("swarm", "create", "office", "--private", "git.corp.example")
         old = (await ann.run("swarm", "invite", "office")).out.splitlines()[-1]
         assert (await bob.run("swarm", "join", old)).out.startswith("Joined team office (1 teammate")
@@ -153,11 +136,11 @@ async def test_create_shows_the_same_secret_again(ann: Person) -> None:
 async def test_join_with_the_same_name_and_another_secret_changes_nothing(ann: Person, bob: Person) -> None:
     invite = (await ann.run("swarm", "create", "office")).out.splitlines()[-1]
     await bob.run("swarm", "create", "office")
-    before = (bob.world.home / "bob" / "swarms.json").read_text()
+    before = (bob.sandbox.home / "bob" / "swarms.json").read_text()
     refused = await bob.run("swarm", "join", invite)
     assert (refused.status, refused.out) == (1, "")
     assert "in a different team with that name" in refused.err
-    assert (bob.world.home / "bob" / "swarms.json").read_text() == before
+    assert (bob.sandbox.home / "bob" / "swarms.json").read_text() == before
 
 
 @pytest.fixture
@@ -210,7 +193,7 @@ async def test_leave_keeps_patterns_that_another_team_shares(
 ) -> None:
     for name in ("one", "two"):
         invite = (await ann.run("swarm", "create", name, "--private", "git.corp.example")).out.splitlines()[-1]
-        (ann.world.home / "ann" / "swarms.json").unlink()
+        (ann.sandbox.home / "ann" / "swarms.json").unlink()
         await bob.run("swarm", "join", invite, **go_env)
     await bob.run("swarm", "leave", "one", **go_env)
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
@@ -234,11 +217,11 @@ async def test_join_warns_of_a_variable_that_overrides_go_settings(
 async def test_pattern_that_matches_a_known_public_module_is_rejected(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
-    env = {**go_env, "GOMODCACHE": str(bob.world.home / "cache")}
+    env = {**go_env, "GOMODCACHE": str(bob.sandbox.home / "cache")}
     invite = (await ann.run("swarm", "create", "office", "--private", "github.com/Corp,a.example")).out.splitlines()[
         -1
     ]
-    lookup = bob.world.home / "cache" / "cache" / "download" / "sumdb" / "sum.golang.org" / "lookup"
+    lookup = bob.sandbox.home / "cache" / "cache" / "download" / "sumdb" / "sum.golang.org" / "lookup"
     (lookup / "github.com" / "!corp").mkdir(parents=True)
     (lookup / "github.com" / "!corp" / "open@v1.0.0").touch()
     (lookup / "rubbish").touch()
@@ -262,7 +245,7 @@ async def test_patterns_dropped_while_the_node_is_stopped_stay_private(bob: Pers
     await bob.run("swarm", "create", "office", "--private", "a.example,b.example")
     await bob.run("swarm", "create", "office", "--private", "b.example")
     await bob.run("swarm", "leave", "office")
-    lists = json.loads((bob.world.home / "bob" / "private.json").read_text())
+    lists = json.loads((bob.sandbox.home / "bob" / "private.json").read_text())
     assert [swarm_entry["no_sumdb"] for swarm_entry in lists] == ["a.example", "b.example"]
 
 
@@ -312,7 +295,7 @@ async def test_invalid_argument_gives_one_error(ann: Person, arguments: tuple[st
     assert result.status in (1, 2)
     assert (result.out, is_one_error(result.err)) == ("", True), result
     assert "\x1b" not in result.err
-    assert not (ann.world.home / "ann" / "swarms.json").exists()
+    assert not (ann.sandbox.home / "ann" / "swarms.json").exists()
 
 
 async def test_swarm_without_a_subcommand_lists_the_subcommands(ann: Person) -> None:

@@ -12,12 +12,10 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config.joined_swarms import format_invite, parse_invite, read_joined_swarms
-from tests.cli.commands.machine.test_init import answer, impatient, machine  # noqa: F401
-from tests.cli.runner import is_one_error
-from tests.cli.world import GREET
+from tests.cli.runner import answer, is_one_error
+from tests.cli.sandbox import GREET
 from tests.polling import wait_until
 
-# ruff: noqa: F811
 pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
 
 
@@ -128,7 +126,7 @@ async def _lists(user, count):
 async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consent(machine):
     ann, bob = machine("ann"), machine("bob")
     await bob.set_up("join", (await create(ann))[0])
-    project, file = ann.world.project(GREET), ann.home / "policy.toml"
+    project, file = ann.sandbox.project(GREET), ann.home / "policy.toml"
     await succeeds(ann, "get", str(project))
     rule = f'[[deny]]\nmodule = "{GREET.path}"\n'
     for text, expected in (

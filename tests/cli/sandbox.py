@@ -1,4 +1,4 @@
-"""A module proxy and a checksum database that run in the test process, for the commands to talk to."""
+"""A sandbox for commands: a home directory, and a module proxy and checksum database in the test process."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -18,6 +19,7 @@ from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from tests.cli.runner import CommandResult, p2pmods, p2pmods_in_process
+from tests.cli.thread_nodes import ThreadNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,8 +30,8 @@ COLOR = ModuleVersion("example.com/Colour/v2", "v2.3.1")
 NEWER = ModuleVersion("example.com/greet", "v1.1.0")
 
 
-class World:
-    """An upstream with three modules.
+class Sandbox:
+    """A home directory, and an upstream with three modules.
 
     `env` points p2pmods and `go` at the proxy and the checksum database. Everything that they write is below `home`.
     """
@@ -84,16 +86,27 @@ class World:
         return directory
 
     async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
-        """Run one command to completion while the proxy keeps serving.
+        """Run one command to completion in this process, while the proxy keeps serving."""
+        call = partial(p2pmods_in_process, *arguments, env=self.env | env, cwd=cwd or self.home)
+        return await trio.to_thread.run_sync(call)
 
-        `up` and `run` handle signals, so they run in a separate process.
-        """
-        call = p2pmods if arguments[0] in ("up", "run") else p2pmods_in_process
-        return await trio.to_thread.run_sync(lambda: call(*arguments, env={**self.env, **env}, cwd=cwd or self.home))
+    async def p2pmods_process(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
+        """Like `p2pmods`, but the command and any node that it starts have processes of their own."""
+        call = partial(p2pmods, *arguments, env=self.env | env, cwd=cwd or self.home)
+        return await trio.to_thread.run_sync(call)
+
+    @contextmanager
+    def node(self, **env: str) -> Iterator[None]:
+        """Run the node of `p2pmods up` in a thread for the duration of the block."""
+        node = ThreadNode({}, {**os.environ, **self.env, **env})
+        try:
+            yield
+        finally:
+            node.stop()
 
     @contextmanager
     def started(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> Iterator[subprocess.Popen[str]]:
-        """Run a command in the background for the duration of the block."""
+        """Run a command in a separate process for the duration of the block."""
         process = subprocess.Popen(
             [sys.executable, "-m", "p2pmods", *map(str, arguments)],
             env={**os.environ, **self.env, **env},
@@ -109,6 +122,17 @@ class World:
             if process.poll() is None:
                 process.send_signal(signal.SIGTERM)
             process.communicate(timeout=30)
+
+
+class User:
+    """Someone who runs commands in the sandbox with variables of their own, such as another data directory."""
+
+    def __init__(self, sandbox: Sandbox, env: dict[str, str]) -> None:
+        self.sandbox = sandbox
+        self.env = env
+
+    async def run(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
+        return await self.sandbox.p2pmods(*arguments, cwd=cwd, **self.env | env)
 
 
 def read_until(process: subprocess.Popen[str], start: str) -> list[str]:

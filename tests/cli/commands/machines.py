@@ -1,0 +1,64 @@
+"""Machines on which `init`, `join` and `team create` set up everything: Go's settings and a background node."""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING
+
+from p2pmods.cli.client.control_api import RunningNode, find_node
+from p2pmods.cli.service.managers import Background
+from tests.cli.sandbox import Sandbox, User
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.cli.runner import CommandResult
+
+
+class Machine(User):
+    """A user without a service manager. The sandbox's checksum database keeps the node out of the public swarm."""
+
+    def __init__(self, sandbox: Sandbox, name: str) -> None:
+        self.home = sandbox.home / name
+        self.data = self.home / "data"
+        self.goenv = self.home / "goenv"
+        self.home.mkdir()
+        self.goenv.write_text(f"# unsorted\nGOPROXY={sandbox.upstream.url}\nGOFLAGS=-modcacherw\n")
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            listen = f"127.0.0.1:{probe.getsockname()[1]}"
+        env = {
+            **sandbox.env,
+            "HOME": str(self.home),
+            "GOENV": str(self.goenv),
+            "GOPROXY": "",
+            "GOFLAGS": "",
+            "P2PMODS_DATA": str(self.data),
+            "P2PMODS_LISTEN": listen,
+            "P2PMODS_NAME": name,
+            "P2PMODS_MESH": "on",
+            "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
+            "HTTPS_PROXY": "http://127.0.0.1:9",
+        }
+        super().__init__(sandbox, env)
+
+    async def run(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
+        # A real command has its own process, and so cannot end the restarter of another machine.
+        earlier, Background._started = Background._started, []
+        try:
+            return await super().run(*arguments, cwd=cwd, **env)
+        finally:
+            Background._started = earlier + Background._started
+
+    async def set_up(self, *arguments: str, **env: str) -> str:
+        done = await self.run(*arguments, "--yes", **env)
+        assert done.status == 0, done
+        return done.out
+
+    def files(self) -> dict[str, bytes]:
+        """Return the files of p2pmods and Go's settings, without Go's caches and telemetry."""
+        paths = [self.goenv, *self.data.rglob("*"), *(self.home / ".config" / "p2pmods").rglob("*")]
+        return {str(path): path.read_bytes() for path in paths if path.is_file()}
+
+    def node(self) -> RunningNode | None:
+        """Return the running node. It has a new token after each start."""
+        return find_node(self.data)
