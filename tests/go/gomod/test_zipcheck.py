@@ -23,6 +23,7 @@ from p2pmods.go.gomod.zip_reader_limits import ZipLimits
 from p2pmods.go.gomod.zipcheck import ZipSummary, check_module_zip
 from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate, make_module_zip
 from tests.go.gomod.zipcorpus import MODULE, corpus
+from tests.go.gomod.zipcorpus.case import deflate_zeros
 from tests.go.gomod.zipcorpus.contents import contents
 
 NOISE = random.Random(1).randbytes(300_000)
@@ -166,7 +167,7 @@ def test_memory_does_not_grow_with_the_zip() -> None:
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 def test_memory_does_not_grow_with_a_highly_compressed_file(inflater: Inflater) -> None:
-    data = make_module_zip(MODULE, {"zeros": bytes(64 << 20)})
+    data = craft_zip([CraftedEntry(f"{MODULE}/zeros".encode(), bytes(64 << 20), raw=deflate_zeros(64 << 20))])
     assert len(data) < ZipLimits().window
     tracemalloc.start()
     try:

@@ -19,6 +19,7 @@ from p2pmods.store.files.manifests import manifest_name
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.module_files import contents
+from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -179,6 +180,7 @@ async def test_an_imported_version_is_listed_unless_it_is_removed(
         assert (await node.get(f"/{WIDGET.path}/@latest")).json()["Version"] == "v1.0.0"
 
 
+@pytest.mark.limits(upstream=QUICK_RETRIES)
 @pytest.mark.parametrize("outage", [False, True])
 async def test_a_version_that_was_cached_before_its_import_is_listed(
     world: World, tmp_path: Path, outage: bool

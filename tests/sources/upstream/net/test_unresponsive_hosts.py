@@ -117,12 +117,13 @@ async def test_goauth_command_is_abandoned_when_the_host_is_unresponsive() -> No
 
 async def test_dead_idle_connection_is_hedged_without_a_retry(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
-    with open_client() as client:
+    limits = replace(LIMITS, hedge_delay=0.2)
+    with open_client(limits) as client:
         await client.get(fake.url, MODULE, ResourceKind.MOD)
         fake.fault("", faults.hang(), times=1)  # affects the connection that is now idle
         started = trio.current_time()
         await _succeed(client, fake.url)
-        assert LIMITS.hedge_delay <= trio.current_time() - started < 3
+        assert limits.hedge_delay <= trio.current_time() - started < 3
         assert fake.connections == 2
         assert client.statistics()[0].retries == 0
 
