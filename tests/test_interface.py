@@ -240,8 +240,7 @@ async def test_the_public_interface_matches_the_checked_in_list(home, monkeypatc
     sandbox = Sandbox(home)
     recorder = Recorder(sandbox)
     async with sandbox.upstream.running():
-        with sandbox.started("up", **recorder.env("b")) as second:
-            await trio.to_thread.run_sync(read_until, second, "ready ")
+        with sandbox.node(**recorder.env("b")):
             peer = json.loads((home / "b" / "node.json").read_text())["peer"]
             with sandbox.started("up", "--peer", peer, **recorder.env("a")) as first:
                 ready = (await trio.to_thread.run_sync(read_until, first, "ready "))[-1]
