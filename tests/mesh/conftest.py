@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.mesh.hostile_setup import Scene, open_scene
+from tests.mesh.hostile_pair import HostilePair, open_hostile_pair
 from tests.world import Cluster, World, open_cluster
 
 if TYPE_CHECKING:
@@ -21,6 +21,6 @@ async def cluster(world: World) -> AsyncIterator[Cluster]:
 
 
 @pytest.fixture
-async def scene(world: World, tmp_path: Path) -> AsyncIterator[Scene]:
-    async with open_scene(world, tmp_path) as opened:
+async def pair(world: World, tmp_path: Path) -> AsyncIterator[HostilePair]:
+    async with open_hostile_pair(world, tmp_path) as opened:
         yield opened

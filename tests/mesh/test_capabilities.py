@@ -10,26 +10,26 @@ from tests.mesh.hostile_peer import replying
 
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import Capabilities
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 
-async def claimed_capabilities(scene: Scene, answer: int) -> Capabilities:
+async def claimed_capabilities(pair: HostilePair, answer: int) -> Capabilities:
     """Request the next zip, expect the HTTP status `answer`, and return the capabilities in Ann's claim."""
-    module = scene.next_version()
-    assert (await scene.ann.file(module, "zip")).status_code == answer
-    claims = [message for message in scene.eve.received if isinstance(message, Claim)]
+    module = pair.next_version()
+    assert (await pair.ann.file(module, "zip")).status_code == answer
+    claims = [message for message in pair.eve.received if isinstance(message, Claim)]
     return claims[-1].capabilities
 
 
-async def test_claim_reports_no_upstream_until_it_works_again(scene: Scene) -> None:
-    scene.eve.handlers[Claim] = replying(FetchYourself(0))
-    capabilities = await claimed_capabilities(scene, 200)
+async def test_claim_reports_no_upstream_until_it_works_again(pair: HostilePair) -> None:
+    pair.eve.handlers[Claim] = replying(FetchYourself(0))
+    capabilities = await claimed_capabilities(pair, 200)
     assert (capabilities.upstream, capabilities.flags, capabilities.is_capable) == (PROXY, HAS_SUMDB | UPLOADS, True)
-    scene.world.upstream.fault("/", faults.login_page())
-    await claimed_capabilities(scene, 404)
-    behind_portal = await claimed_capabilities(scene, 404)
+    pair.world.upstream.fault("/", faults.login_page())
+    await claimed_capabilities(pair, 404)
+    behind_portal = await claimed_capabilities(pair, 404)
     assert behind_portal.flags & CAPTIVE
     assert not behind_portal.is_capable  # No home grants it a lease.
-    scene.world.upstream.clear_faults()
-    scene.ann.node.upstream.network_changed()
-    assert not (await claimed_capabilities(scene, 200)).flags & (CAPTIVE | FAILING)
+    pair.world.upstream.clear_faults()
+    pair.ann.node.upstream.network_changed()
+    assert not (await claimed_capabilities(pair, 200)).flags & (CAPTIVE | FAILING)

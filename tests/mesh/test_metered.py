@@ -16,7 +16,7 @@ from p2pmods.protocol.directory.messages import METERED, UPLOADS
 from tests.mesh.test_upload_policy import AUTO, FIXED, OFF
 
 if TYPE_CHECKING:
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 HERE = Path(__file__).parent
 
@@ -83,7 +83,7 @@ def test_metered_connection_stops_uploads_by_default() -> None:
         assert suspend_reason(limit, None, metered=True) is None
 
 
-async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metered_node_does_not_fetch_for_others(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     metered: list[bool | None] = [True]
 
     async def fake_is_metered() -> bool | None:
@@ -92,9 +92,9 @@ async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch:
 
     monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
-    policy, capabilities = scene.mesh.policy, scene.mesh.context.capabilities
+    policy, capabilities = pair.mesh.policy, pair.mesh.context.capabilities
     await UploadPolicy(AUTO, None, policy, lambda: None).check()
-    assert (await scene.ann.status())["mesh"]["reluctance"] == "the connection is metered"
+    assert (await pair.ann.status())["mesh"]["reluctance"] == "the connection is metered"
     assert capabilities().flags & (METERED | UPLOADS) == METERED
     assert not capabilities().is_capable
     await UploadPolicy(OFF, None, policy, lambda: None).check()
@@ -109,7 +109,7 @@ async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch:
     assert capabilities().is_capable
 
 
-async def test_metered_state_is_checked_after_a_sleep(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metered_state_is_checked_after_a_sleep(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     checked = trio.Event()
 
     async def fake_is_metered() -> bool | None:
@@ -118,6 +118,6 @@ async def test_metered_state_is_checked_after_a_sleep(scene: Scene, monkeypatch:
         return None
 
     monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
-    scene.mesh._on_resume()
+    pair.mesh._on_resume()
     with trio.fail_after(10):
         await checked.wait()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import pytest
 
     from p2pmods.mesh.discovery.interfaces import Interface
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 LO = interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")
 WIFI = interface("wlan0", InterfaceKind.WIFI, "192.168.2.5/24")
@@ -23,52 +23,52 @@ DOCKER = interface("docker0", InterfaceKind.BRIDGE, "172.17.0.1/16")
 VETH = interface("veth1a2b", InterfaceKind.CONTAINER, "fe80::7/64")
 
 
-async def set_interfaces(scene: Scene, monkeypatch: pytest.MonkeyPatch, *interfaces: Interface) -> None:
+async def set_interfaces(pair: HostilePair, monkeypatch: pytest.MonkeyPatch, *interfaces: Interface) -> None:
     """Give Ann's machine these interfaces, and report the change to her."""
-    port = scene.mesh.links.port
+    port = pair.mesh.links.port
     monkeypatch.setattr(
         "p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (select_addresses(interfaces, "", port), 0)
     )
-    scene.mesh._on_interfaces_changed()
+    pair.mesh._on_interfaces_changed()
     await trio.testing.wait_all_tasks_blocked(0.01)
 
 
-def is_linked(scene: Scene) -> bool:
-    return scene.eve.node_id in scene.mesh.links.linked()
+def is_linked(pair: HostilePair) -> bool:
+    return pair.eve.node_id in pair.mesh.links.linked()
 
 
-async def test_starting_container_closes_no_links(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    await set_interfaces(scene, monkeypatch, LO)
-    await scene.eve.links.dial(scene.mesh.local_addresses.best, deadline=trio.current_time() + 5)
-    record, settled = scene.mesh.records.record, scene.mesh._cold_start.warmed_up_at()
-    await set_interfaces(scene, monkeypatch, LO, DOCKER, VETH)
-    assert is_linked(scene)
-    assert scene.mesh.records.record is record
-    assert scene.mesh._cold_start.warmed_up_at() == settled
+async def test_starting_container_closes_no_links(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    await set_interfaces(pair, monkeypatch, LO)
+    await pair.eve.links.dial(pair.mesh.local_addresses.best, deadline=trio.current_time() + 5)
+    record, settled = pair.mesh.records.record, pair.mesh._cold_start.warmed_up_at()
+    await set_interfaces(pair, monkeypatch, LO, DOCKER, VETH)
+    assert is_linked(pair)
+    assert pair.mesh.records.record is record
+    assert pair.mesh._cold_start.warmed_up_at() == settled
 
 
-async def test_only_links_of_changed_interfaces_close(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    await set_interfaces(scene, monkeypatch, LO)
-    home = scene.mesh.local_addresses.best
-    await scene.eve.links.dial(home, deadline=trio.current_time() + 5)
-    record = scene.mesh.records.record
-    await set_interfaces(scene, monkeypatch, LO, WIFI)
-    assert is_linked(scene)
-    assert scene.mesh.records.record.record.endpoints != record.record.endpoints
-    await set_interfaces(scene, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "127.0.0.9/8"))
-    assert not is_linked(scene)
+async def test_only_links_of_changed_interfaces_close(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    await set_interfaces(pair, monkeypatch, LO)
+    home = pair.mesh.local_addresses.best
+    await pair.eve.links.dial(home, deadline=trio.current_time() + 5)
+    record = pair.mesh.records.record
+    await set_interfaces(pair, monkeypatch, LO, WIFI)
+    assert is_linked(pair)
+    assert pair.mesh.records.record.record.endpoints != record.record.endpoints
+    await set_interfaces(pair, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "127.0.0.9/8"))
+    assert not is_linked(pair)
 
 
-async def test_sleep_closes_all_links(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    await set_interfaces(scene, monkeypatch, LO)
-    await scene.eve.links.dial(scene.mesh.local_addresses.best, deadline=trio.current_time() + 5)
-    scene.mesh._on_resume()
+async def test_sleep_closes_all_links(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    await set_interfaces(pair, monkeypatch, LO)
+    await pair.eve.links.dial(pair.mesh.local_addresses.best, deadline=trio.current_time() + 5)
+    pair.mesh._on_resume()
     await trio.testing.wait_all_tasks_blocked(0.01)
-    assert not is_linked(scene)
+    assert not is_linked(pair)
 
 
-async def test_refuted_suspicion_lifts_bans(scene: Scene) -> None:
-    mesh, eve = scene.mesh, scene.eve
+async def test_refuted_suspicion_lifts_bans(pair: HostilePair) -> None:
+    mesh, eve = pair.mesh, pair.eve
     mesh.bans.providers.ban(eve.node_id, now=trio.current_time(), timed_out=True)
     assert mesh.bans.is_banned(eve.node_id)
     mesh._on_membership_events([Changed(eve.node_id, open_record(eve.record))])

@@ -10,7 +10,7 @@ from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.protocol.directory.messages import Provider
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.types import FileTraffic
-from tests.mesh.world import KEYS
+from tests.mesh.link_pools import KEYS
 
 ANN, BOB = map(node_id, KEYS[:2])
 ZIP = FileKey(ModuleVersion("example.com/a", "v1.0.0"), FileKind.ZIP)

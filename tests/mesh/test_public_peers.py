@@ -19,7 +19,7 @@ from p2pmods.mesh.links.tls_sockets import ALPN, describe_connection_error, tls_
 from p2pmods.protocol.identity.certificate import issue_certificate
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.frames import PREFACE
-from tests.mesh.world import (
+from tests.mesh.link_pools import (
     KEYS,
     OTHER_SWARM,
     SWARM,
@@ -28,9 +28,9 @@ from tests.mesh.world import (
     ask,
     endpoint_of,
     listening,
+    open_link_pools,
     read_all,
     soon,
-    world,
 )
 
 if TYPE_CHECKING:
@@ -62,8 +62,8 @@ async def is_closed_by_peer(stream: trio.abc.Stream) -> bool:
 
 
 async def test_other_swarm_is_refused_on_both_sides(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, eve = await w.start(), await w.start(swarm=OTHER_SWARM)
+    async with open_link_pools(tmp_path) as pools:
+        ann, eve = await pools.start(), await pools.start(swarm=OTHER_SWARM)
         for dialer, other in ((ann, eve), (eve, ann)):
             with pytest.raises(PeerError, match="not in this swarm"):
                 await dialer.dial(endpoint_of(other), deadline=soon())
@@ -72,8 +72,8 @@ async def test_other_swarm_is_refused_on_both_sides(tmp_path: Path) -> None:
 
 async def test_refusal_shows_at_the_first_read(tmp_path: Path) -> None:
     """In TLS 1.3 the client's handshake ends before the server has checked its certificate."""
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         outsider = tls_contexts(OTHER_SWARM, KEYS[7], tmp_path).client
         outsider.check_hostname = False
         outsider.verify_mode = ssl.CERT_NONE
@@ -84,8 +84,8 @@ async def test_refusal_shows_at_the_first_read(tmp_path: Path) -> None:
 
 
 async def test_without_a_certificate_there_is_no_link(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -97,8 +97,8 @@ async def test_without_a_certificate_there_is_no_link(tmp_path: Path) -> None:
 
 
 async def test_tls_1_2_is_refused(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         context = client_context(tmp_path)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -110,8 +110,8 @@ async def test_tls_1_2_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("alpn", ["h2", "p2pmods/2"])
 async def test_member_with_another_protocol_is_refused(tmp_path: Path, alpn: str) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         stream = await tls_to(ann, client_context(tmp_path, alpn=alpn))
         with contextlib.suppress(trio.BrokenResourceError):
             await stream.send_all(PREFACE)
@@ -124,8 +124,8 @@ async def test_member_with_another_protocol_is_refused(tmp_path: Path, alpn: str
     "data", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", os.urandom(500), b""], ids=["HTTP", "noise", "end"]
 )
 async def test_non_tls_connection_is_closed(tmp_path: Path, data: bytes) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         stream = await trio.open_tcp_stream("127.0.0.1", ann.port)
         await stream.send_all(data)
         if not data:
@@ -135,8 +135,8 @@ async def test_non_tls_connection_is_closed(tmp_path: Path, data: bytes) -> None
 
 
 async def test_http_inside_tls_is_refused_with_a_reason(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         stream = await tls_to(ann, client_context(tmp_path))
         await stream.send_all(b"GET / HTTP/1.1\r\n\r\n")
         received = b""
@@ -148,8 +148,8 @@ async def test_http_inside_tls_is_refused_with_a_reason(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("stage", ["tcp", "tls"])
 async def test_idle_connection_times_out_during_the_handshake(tmp_path: Path, stage: str) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(limits=LinkLimits(handshake_timeout=0.05))
         if stage == "tcp":
             assert await is_closed_by_peer(await trio.open_tcp_stream("127.0.0.1", ann.port))
         else:
@@ -161,8 +161,8 @@ async def test_idle_connection_times_out_during_the_handshake(tmp_path: Path, st
 
 
 async def test_dial_to_an_unresponsive_host_times_out(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(limits=LinkLimits(handshake_timeout=0.05))
         with listening() as unresponsive:
             endpoint = Endpoint("127.0.0.1", unresponsive.getsockname()[1])
             with pytest.raises(PeerError, match="timed out"):
@@ -172,8 +172,11 @@ async def test_dial_to_an_unresponsive_host_times_out(tmp_path: Path) -> None:
 
 
 async def test_flood_from_one_address_does_not_lock_out_members(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(max_half_open=20, max_half_open_per_address=16)), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = (
+            await pools.start(limits=LinkLimits(max_half_open=20, max_half_open_per_address=16)),
+            await pools.start(),
+        )
         flood = [socket.socket() for _ in range(1200)]
         try:
             for sock in flood:
@@ -189,8 +192,8 @@ async def test_flood_from_one_address_does_not_lock_out_members(tmp_path: Path) 
 
 
 async def test_idle_half_open_connections_are_evicted_for_new_ones(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(max_half_open=20)), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(limits=LinkLimits(max_half_open=20)), await pools.start()
         flood = [socket.socket() for _ in range(200)]
         try:
             for number, sock in enumerate(flood):
@@ -206,8 +209,8 @@ async def test_idle_half_open_connections_are_evicted_for_new_ones(tmp_path: Pat
 
 
 async def test_existing_link_survives_ten_thousand_connections(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         await ask(bob, ann)
         body = await bob.request(ann.node_id, GetBytes(20_000_000), deadline=soon())
         async with trio.open_nursery() as nursery:
@@ -237,9 +240,9 @@ async def flood_with(count: int, links: Links) -> None:
 
 
 async def test_links_per_address_are_limited(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(max_links_per_address=2))
-        bob, carl, dora = [await w.start() for _ in range(3)]
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(limits=LinkLimits(max_links_per_address=2))
+        bob, carl, dora = [await pools.start() for _ in range(3)]
         await ask(bob, ann)
         await ask(carl, ann)
         with pytest.raises(PeerError, match="connection closed"):
@@ -248,9 +251,9 @@ async def test_links_per_address_are_limited(tmp_path: Path) -> None:
 
 
 async def test_full_node_replaces_its_idlest_link(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(max_links=2))
-        bob, carl, dora = [await w.start() for _ in range(3)]
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(limits=LinkLimits(max_links=2))
+        bob, carl, dora = [await pools.start() for _ in range(3)]
         await ask(bob, ann)
         await ask(carl, ann)
         await ask(bob, ann)
@@ -260,8 +263,8 @@ async def test_full_node_replaces_its_idlest_link(tmp_path: Path) -> None:
 
 async def test_accepting_resumes_when_descriptors_are_free(tmp_path: Path) -> None:
     resource = pytest.importorskip("resource")
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(accept_retry_delay=0.001)), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(limits=LinkLimits(accept_retry_delay=0.001)), await pools.start()
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         client = socket.socket()
         used = [os.dup(0) for _ in range(20)]

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from tests.mesh.hostile_pair import HostilePair
     from tests.mesh.hostile_peer import Eve
-    from tests.mesh.hostile_setup import Scene
     from tests.world import Client, Cluster, World
 
 SMALL = ModuleVersion("example.org/acme/small", "v1.2.3")
@@ -312,13 +312,13 @@ async def test_copy_waits_for_disk_space(world: World, cluster: Cluster, monkeyp
     assert not seed.node.store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))
 
 
-async def test_ordinary_node_accepts_no_copies(scene: Scene) -> None:
-    module = scene.next_version()
-    await fetch(scene.ann, module)
-    assert await request_replication(scene.eve, scene.ann, str(module)) == Code.UNKNOWN
-    assert (await scene.ann.status())["mesh"]["seed"] is None
-    assert scene.mesh.records.seeds == frozenset()
-    assert not scene.mesh.records.record.record.flags & SEED
+async def test_ordinary_node_accepts_no_copies(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await fetch(pair.ann, module)
+    assert await request_replication(pair.eve, pair.ann, str(module)) == Code.UNKNOWN
+    assert (await pair.ann.status())["mesh"]["seed"] is None
+    assert pair.mesh.records.seeds == frozenset()
+    assert not pair.mesh.records.record.record.flags & SEED
 
 
 async def test_malformed_copy_requests_are_ignored(world: World, cluster: Cluster, tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ from tests.world import SWARM, WIDGET, Client, Cluster, World, noise
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 SECRET = ModuleVersion("corp.example/secret/widget", "v1.0.0")
 
@@ -67,45 +67,45 @@ def get_metadata(module: ModuleVersion, *, held_only: bool = True) -> GetMetadat
     return GetMetadata(module.path, module.version, MOD, held_only, 0, 8)
 
 
-async def cache_module(scene: Scene, module: ModuleVersion, *, proven: bool = True) -> None:
+async def cache_module(pair: HostilePair, module: ModuleVersion, *, proven: bool = True) -> None:
     """Make Ann download all files of the module from the upstream."""
     for kind in FileKind:
-        assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
+        assert (await pair.ann.get(FileKey(module, kind))).status_code == 200
     if proven:
-        await scene.ann.wait_proven()
+        await pair.ann.wait_proven()
 
 
-async def test_verified_file_is_served_from_any_offset(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    data = scene.world.zips[module]
+async def test_verified_file_is_served_from_any_offset(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    data = pair.world.zips[module]
     head = FileHead(len(data), digest(data))
     for request in (get(module), get(module, sha256=digest(data))):
-        assert await body(scene.eve, scene.ann, request) == (head, data)
-    assert await body(scene.eve, scene.ann, get(module, offset=100)) == (head, data[100:])
-    assert await body(scene.eve, scene.ann, get(module, offset=len(data))) == (head, b"")
-    await scene.mesh.sender.wait_idle()
-    assert scene.mesh.sender.statistics().files == 4
-    assert scene.mesh.sender.statistics().in_flight == 0
+        assert await body(pair.eve, pair.ann, request) == (head, data)
+    assert await body(pair.eve, pair.ann, get(module, offset=100)) == (head, data[100:])
+    assert await body(pair.eve, pair.ann, get(module, offset=len(data))) == (head, b"")
+    await pair.mesh.sender.wait_idle()
+    assert pair.mesh.sender.statistics().files == 4
+    assert pair.mesh.sender.statistics().in_flight == 0
 
 
-async def test_metadata_is_sent_with_its_checksum_record(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    head, data = await body(scene.eve, scene.ann, get_metadata(module))
+async def test_metadata_is_sent_with_its_checksum_record(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    head, data = await body(pair.eve, pair.ann, get_metadata(module))
     metadata = unpack_metadata(data)
     assert head == MetadataHead(READY)
-    mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    mod = pair.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     info = f'{{"Version":"{module.version}","Time":"2024-01-02T03:04:05Z"}}'.encode()
     assert metadata.files == MetadataFiles(info, mod)
     assert metadata.record is not None
     assert f"{module.path} {module.version}/go.mod h1:".encode() in metadata.record.text
 
 
-async def test_unsatisfiable_requests_are_refused(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    size = len(scene.world.zips[module])
+async def test_unsatisfiable_requests_are_refused(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    size = len(pair.world.zips[module])
     for request in (
         get(module, offset=size + 1),
         get(module, sha256=bytes(32)),
@@ -113,45 +113,45 @@ async def test_unsatisfiable_requests_are_refused(scene: Scene) -> None:
         get(ModuleVersion(module.path, "v1.9.9")),
         get(ModuleVersion(module.path, "v1.9.9"), token=TOKEN),
     ):
-        assert await refused(scene.eve, scene.ann, request) == NOT_HELD
+        assert await refused(pair.eve, pair.ann, request) == NOT_HELD
 
 
-async def test_request_with_an_expired_lease_token_gets_the_cached_file(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    response = await scene.eve.ask(scene.ann, get(module, token=TOKEN))
-    assert b"".join([piece async for piece in response]) == scene.world.zips[module]
+async def test_request_with_an_expired_lease_token_gets_the_cached_file(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    response = await pair.eve.ask(pair.ann, get(module, token=TOKEN))
+    assert b"".join([piece async for piece in response]) == pair.world.zips[module]
 
 
-async def test_module_missing_from_the_sumdb_is_refused(scene: Scene) -> None:
-    module = scene.world.publish(scene.versions(), recorded=False)
-    await cache_module(scene, module, proven=False)
+async def test_module_missing_from_the_sumdb_is_refused(pair: HostilePair) -> None:
+    module = pair.world.publish(pair.versions(), recorded=False)
+    await cache_module(pair, module, proven=False)
     for kind in (MOD, ZIP):
-        assert await refused(scene.eve, scene.ann, get(module, kind)) == NOT_HELD
-    assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
-    assert scene.mesh.store_advertiser.offered() == {}
+        assert await refused(pair.eve, pair.ann, get(module, kind)) == NOT_HELD
+    assert (await pair.eve.ask(pair.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
+    assert pair.mesh.store_advertiser.offered() == {}
 
 
-async def test_unverified_file_is_refused_until_it_is_verified(scene: Scene) -> None:
-    module = scene.next_version()
-    scene.world.upstream.fault("/sumdb/", faults.status(503))
-    await cache_module(scene, module, proven=False)
-    assert await refused(scene.eve, scene.ann, get(module)) == NOT_HELD
-    assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
-    scene.world.upstream.clear_faults()
-    assert (await scene.ann.get(f"/sumdb/{scene.world.log.name}/lookup/{module}")).status_code == 200
-    await trio.to_thread.run_sync(lambda: scene.ann.node.store.postpone_proofs({module: -1}))
-    scene.ann.node.prover.wake()
-    await scene.ann.wait_proven()
-    assert (await body(scene.eve, scene.ann, get(module)))[1] == scene.world.zips[module]
+async def test_unverified_file_is_refused_until_it_is_verified(pair: HostilePair) -> None:
+    module = pair.next_version()
+    pair.world.upstream.fault("/sumdb/", faults.status(503))
+    await cache_module(pair, module, proven=False)
+    assert await refused(pair.eve, pair.ann, get(module)) == NOT_HELD
+    assert (await pair.eve.ask(pair.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
+    pair.world.upstream.clear_faults()
+    assert (await pair.ann.get(f"/sumdb/{pair.world.log.name}/lookup/{module}")).status_code == 200
+    await trio.to_thread.run_sync(lambda: pair.ann.node.store.postpone_proofs({module: -1}))
+    pair.ann.node.prover.wake()
+    await pair.ann.wait_proven()
+    assert (await body(pair.eve, pair.ann, get(module)))[1] == pair.world.zips[module]
 
 
-async def test_paused_node_shares_and_advertises_nothing(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    await scene.ann.control("POST", "pause", {"paused": True})
-    assert await refused(scene.eve, scene.ann, get(module)) == BUSY
-    assert (await scene.eve.ask(scene.ann, get_metadata(module, held_only=False))).message == MetadataHead(
+async def test_paused_node_shares_and_advertises_nothing(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    await pair.ann.control("POST", "pause", {"paused": True})
+    assert await refused(pair.eve, pair.ann, get(module)) == BUSY
+    assert (await pair.eve.ask(pair.ann, get_metadata(module, held_only=False))).message == MetadataHead(
         FETCH_YOURSELF
     )
 
@@ -224,8 +224,8 @@ BAD_NAMES = [
 ]
 
 
-async def test_invalid_name_is_refused(scene: Scene) -> None:
-    requests = list(scene.world.upstream.requests)
+async def test_invalid_name_is_refused(pair: HostilePair) -> None:
+    requests = list(pair.world.upstream.requests)
     for path, version in BAD_NAMES:
         for message in (
             GetFile(path, version, ZIP, 0),
@@ -233,15 +233,15 @@ async def test_invalid_name_is_refused(scene: Scene) -> None:
             GetMetadata(path, version, MOD, cached_only=True, tree=0, levels=8),
             GetMetadata(path, version, MOD, cached_only=False, tree=0, levels=8),
         ):
-            assert await refused(scene.eve, scene.ann, message) == NOT_HELD, message
-    assert scene.world.upstream.requests == requests
+            assert await refused(pair.eve, pair.ann, message) == NOT_HELD, message
+    assert pair.world.upstream.requests == requests
 
 
-async def test_paths_are_case_sensitive(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
+async def test_paths_are_case_sensitive(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
     upper = ModuleVersion("example.org/ACME/widget", module.version)
-    assert await refused(scene.eve, scene.ann, get(upper)) == NOT_HELD
+    assert await refused(pair.eve, pair.ann, get(upper)) == NOT_HELD
 
 
 OUT_OF_BOUNDS: list[list[object]] = [
@@ -259,41 +259,41 @@ OUT_OF_BOUNDS: list[list[object]] = [
 ]
 
 
-async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
+async def test_out_of_bounds_message_reaches_no_handler(pair: HostilePair) -> None:
     for fields in OUT_OF_BOUNDS:
-        await scene.eve.ask(scene.ann, AskRecord(scene.world.log.name, "example.org/a", "v1.0.0", 0, 8))
-        link = scene.eve.links.table.find(scene.ann.node.node_id)
+        await pair.eve.ask(pair.ann, AskRecord(pair.world.log.name, "example.org/a", "v1.0.0", 0, 8))
+        link = pair.eve.links.table.find(pair.ann.node.node_id)
         assert link is not None
         with pytest.raises(PeerError):
             await link.request(msgpack.packb(fields), deadline=trio.current_time() + 10)
-    assert scene.mesh.sender.statistics().files == 0
-    await scene.check_served_from_upstream(scene.next_version())
+    assert pair.mesh.sender.statistics().files == 0
+    await pair.check_served_from_upstream(pair.next_version())
 
 
 # Concurrency limits.
 
 
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files=3)))
-async def test_uploads_are_limited(scene: Scene) -> None:
-    big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
-    await cache_module(scene, big)
-    responses = [await scene.eve.ask(scene.ann, get(big)) for _ in range(3)]
-    assert scene.mesh.sender.statistics().in_flight == 3
-    assert await refused(scene.eve, scene.ann, get(big)) == BUSY
+async def test_uploads_are_limited(pair: HostilePair) -> None:
+    big = pair.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
+    await cache_module(pair, big)
+    responses = [await pair.eve.ask(pair.ann, get(big)) for _ in range(3)]
+    assert pair.mesh.sender.statistics().in_flight == 3
+    assert await refused(pair.eve, pair.ann, get(big)) == BUSY
     for response in responses:
         await response.discard()
-    await wait_until(lambda: not scene.mesh.sender.statistics().in_flight, timeout=10)
-    assert (await body(scene.eve, scene.ann, get(big)))[1] == scene.world.zips[big]
+    await wait_until(lambda: not pair.mesh.sender.statistics().in_flight, timeout=10)
+    assert (await body(pair.eve, pair.ann, get(big)))[1] == pair.world.zips[big]
 
 
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files_per_peer=2)))
-async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> None:
-    big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
-    await cache_module(scene, big)
-    responses = [await scene.eve.ask(scene.ann, get(big)) for _ in range(2)]  # Eve never reads these responses.
-    assert await refused(scene.eve, scene.ann, get(big)) == BUSY
-    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
-        assert (await body(dan, scene.ann, get(big)))[1] == scene.world.zips[big]
+async def test_uploads_per_peer_are_limited(pair: HostilePair, tmp_path: Path) -> None:
+    big = pair.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
+    await cache_module(pair, big)
+    responses = [await pair.eve.ask(pair.ann, get(big)) for _ in range(2)]  # Eve never reads these responses.
+    assert await refused(pair.eve, pair.ann, get(big)) == BUSY
+    async with open_eve(tmp_path / "dan", pair.ann, 2) as dan:
+        assert (await body(dan, pair.ann, get(big)))[1] == pair.world.zips[big]
     for response in responses:
         await response.discard()
 
@@ -301,57 +301,57 @@ async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> Non
 # As a home.
 
 
-async def test_home_fetches_metadata_once_for_all_peers(scene: Scene) -> None:
-    module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
+async def test_home_fetches_metadata_once_for_all_peers(pair: HostilePair) -> None:
+    module = pair.world.publish(versions_at(pair.ann.node.node_id, pair.eve.node_id)())
     metadata: list[MetadataFiles] = []
 
     async def ask() -> None:
-        _, data = await body(scene.eve, scene.ann, get_metadata(module, held_only=False))
+        _, data = await body(pair.eve, pair.ann, get_metadata(module, held_only=False))
         metadata.append(unpack_metadata(data).files)
 
     async with trio.open_nursery() as nursery:
         for _ in range(20):
             nursery.start_soon(ask)
-    mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    mod = pair.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     assert {files.mod for files in metadata} == {mod}
-    assert scene.world.request_count(f"{module.version}.mod") == 1
+    assert pair.world.request_count(f"{module.version}.mod") == 1
 
 
-async def test_home_reports_missing_files(scene: Scene) -> None:
+async def test_home_reports_missing_files(pair: HostilePair) -> None:
     module = ModuleVersion("example.org/none", "v1.0.0")
-    assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
+    assert await refused(pair.eve, pair.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(metadata_fetch_timeout=0.2)))
-async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
-    module = scene.next_version()
-    scene.world.upstream.fault(".mod", faults.hang())
+async def test_home_reports_a_slow_upstream(pair: HostilePair) -> None:
+    module = pair.next_version()
+    pair.world.upstream.fault(".mod", faults.hang())
     with trio.fail_after(10):
-        assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
+        assert await refused(pair.eve, pair.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
 @pytest.mark.limits(for_peers=PeerFetchLimits(proof_timeout=0.2))
-async def test_home_waits_for_the_proof_only_briefly(scene: Scene) -> None:
-    module = scene.next_version()
-    scene.world.upstream.fault("/lookup/", faults.hang())
+async def test_home_waits_for_the_proof_only_briefly(pair: HostilePair) -> None:
+    module = pair.next_version()
+    pair.world.upstream.fault("/lookup/", faults.hang())
     with trio.fail_after(10):
-        assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
+        assert await refused(pair.eve, pair.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
-async def test_home_sends_nothing_unverified(scene: Scene) -> None:
-    module = scene.world.publish(scene.versions(), recorded=False)
-    assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
+async def test_home_sends_nothing_unverified(pair: HostilePair) -> None:
+    module = pair.world.publish(pair.versions(), recorded=False)
+    assert await refused(pair.eve, pair.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
-async def test_cached_only_request_fetches_nothing(scene: Scene) -> None:
-    module = scene.next_version()
-    assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
-    assert scene.world.request_count(module.version) == 0
+async def test_cached_only_request_fetches_nothing(pair: HostilePair) -> None:
+    module = pair.next_version()
+    assert (await pair.eve.ask(pair.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
+    assert pair.world.request_count(module.version) == 0
 
 
-def replace_files(scene: Scene, kind: str, data: bytes | None = None) -> None:
+def replace_files(pair: HostilePair, kind: str, data: bytes | None = None) -> None:
     """Replace each file of a kind as a restore would: new inode and time, and new bytes if `data` is given."""
-    for path in (scene.ann.node.config.data / "modules").rglob(f"*.{kind}"):
+    for path in (pair.ann.node.config.data / "modules").rglob(f"*.{kind}"):
         copy = path.with_suffix(".copy")
         copy.write_bytes(path.read_bytes() if data is None else data)
         unlink(path)  # The node may have it open.
@@ -359,28 +359,28 @@ def replace_files(scene: Scene, kind: str, data: bytes | None = None) -> None:
 
 
 @pytest.mark.parametrize("large", [False, True], ids=["small", "large"])
-async def test_copied_store_is_verified_again_and_shared(scene: Scene, *, large: bool) -> None:
-    module = scene.world.publish(scene.versions(), text=noise(4 << 20) if large else b"package widget\n")
-    await cache_module(scene, module)
-    good = scene.world.zips[module]
+async def test_copied_store_is_verified_again_and_shared(pair: HostilePair, *, large: bool) -> None:
+    module = pair.world.publish(pair.versions(), text=noise(4 << 20) if large else b"package widget\n")
+    await cache_module(pair, module)
+    good = pair.world.zips[module]
     for kind in ("zip", "mod", "info"):
-        replace_files(scene, kind)
-    _, data = await body(scene.eve, scene.ann, get_metadata(module))
+        replace_files(pair, kind)
+    _, data = await body(pair.eve, pair.ann, get_metadata(module))
     assert unpack_metadata(data).files.mod == f"module {module.path}\n".encode()
     if large:
         name = ZipName(module.path, module.version, digest(good), None)
-        response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        response = await pair.eve.ask(pair.ann, Follow(name, 0, pair.eve.record))
         assert isinstance(response.message, FollowAck)
         await response.discard()
-        replace_files(scene, "zip")
-    head, data = await body(scene.eve, scene.ann, get(module))
+        replace_files(pair, "zip")
+    head, data = await body(pair.eve, pair.ann, get(module))
     assert (head, data) == (FileHead(len(good), digest(good)), good)
 
 
-async def test_changed_files_are_not_shared(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    replace_files(scene, "zip", b"PK\3\4 something else")
-    replace_files(scene, "mod", b"module evil.example/other\n")
-    assert await refused(scene.eve, scene.ann, get(module)) == NOT_HELD
-    assert await body(scene.eve, scene.ann, get_metadata(module)) == (MetadataHead(FETCH_YOURSELF), b"")
+async def test_changed_files_are_not_shared(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    replace_files(pair, "zip", b"PK\3\4 something else")
+    replace_files(pair, "mod", b"module evil.example/other\n")
+    assert await refused(pair.eve, pair.ann, get(module)) == NOT_HELD
+    assert await body(pair.eve, pair.ann, get_metadata(module)) == (MetadataHead(FETCH_YOURSELF), b"")

@@ -19,7 +19,7 @@ from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import PeerRequest
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
     from tests.world import Client, Cluster, World
 
 
@@ -60,20 +60,20 @@ async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, clus
     assert world.request_count("v1.0.0.zip") == 1
 
 
-async def test_leaving_fetcher_releases_its_lease(scene: Scene, cluster: Cluster, world: World) -> None:
-    module = scene.next_version()
+async def test_leaving_fetcher_releases_its_lease(pair: HostilePair, cluster: Cluster, world: World) -> None:
+    module = pair.next_version()
     world.upstream.fault(f"{module.version}.zip", faults.hang())
 
     async def grant(call: PeerRequest) -> None:
-        key = scene.mesh.swarm.object_key(module)
-        await call.reply(Grant(sign_lease(scene.eve.key, key, call.peer, b"t" * 16)))
+        key = pair.mesh.swarm.object_key(module)
+        await call.reply(Grant(sign_lease(pair.eve.key, key, call.peer, b"t" * 16)))
 
-    scene.eve.handlers[Claim] = grant
+    pair.eve.handlers[Claim] = grant
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scene.ann.file, module, "zip")
+        nursery.start_soon(pair.ann.file, module, "zip")
         await wait_until(lambda: world.request_count(f"{module.version}.zip"))
-        await scene.ann.node.swarms.graceful_leave()
-        releases = await wait_until(lambda: [m for m in scene.eve.received if isinstance(m, Release)], timeout=5)
+        await pair.ann.node.swarms.graceful_leave()
+        releases = await wait_until(lambda: [m for m in pair.eve.received if isinstance(m, Release)], timeout=5)
         nursery.cancel_scope.cancel()
     assert [(release.token, release.reason) for release in releases] == [(b"t" * 16, LEFT)]
 
@@ -100,9 +100,9 @@ async def test_waiting_node_takes_over_the_lease(world: World, cluster: Cluster)
     }
 
 
-async def test_network_change_ends_shared_incoming_files(scene: Scene, cluster: Cluster, world: World) -> None:
+async def test_network_change_ends_shared_incoming_files(pair: HostilePair, cluster: Cluster, world: World) -> None:
     """Readers are notified at once, without waiting for the claim to choose another source."""
-    module = scene.next_version()
+    module = pair.next_version()
     world.upstream.fault(f"{module.version}.zip", faults.hang())
     claims = 0
 
@@ -111,14 +111,14 @@ async def test_network_change_ends_shared_incoming_files(scene: Scene, cluster: 
         claims += 1
         if claims > 1:
             await trio.sleep_forever()
-        key = scene.mesh.swarm.object_key(module)
-        await call.reply(Grant(sign_lease(scene.eve.key, key, call.peer, b"t" * 16)))
+        key = pair.mesh.swarm.object_key(module)
+        await call.reply(Grant(sign_lease(pair.eve.key, key, call.peer, b"t" * 16)))
 
-    scene.eve.handlers[Claim] = grant_once
+    pair.eve.handlers[Claim] = grant_once
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scene.ann.file, module, "zip")
-        await wait_fetching(scene.ann)
-        scene.mesh.zip_claims.on_network_changed(was_alone=False)
+        nursery.start_soon(pair.ann.file, module, "zip")
+        await wait_fetching(pair.ann)
+        pair.mesh.zip_claims.on_network_changed(was_alone=False)
         await wait_until(lambda: claims >= 2, timeout=5)
-        assert len(scene.mesh.incoming_files) == 0
+        assert len(pair.mesh.incoming_files) == 0
         nursery.cancel_scope.cancel()

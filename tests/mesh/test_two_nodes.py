@@ -27,7 +27,7 @@ from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.hostile_setup import SHORT_TIMEOUTS
+from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
 

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.mesh.discovery.interfaces import Interface
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 AUTO, OFF, FIXED = UploadLimit(None, True), UploadLimit(None, False), UploadLimit(1e6, False)
 ETHERNET, WIFI = (
@@ -104,75 +104,75 @@ def test_battery_charge(tmp_path: Path) -> None:
     assert battery_charge(tmp_path) is None
 
 
-def can_upload(scene: Scene) -> bool:
+def can_upload(pair: HostilePair) -> bool:
     """Return whether Ann's claims advertise that she can upload."""
-    return bool(scene.mesh.context.capabilities().flags & UPLOADS)
+    return bool(pair.mesh.context.capabilities().flags & UPLOADS)
 
 
-async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    data = scene.world.zips[module]
+async def test_nothing_is_shared_over_a_vpn(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    data = pair.world.zips[module]
     requests = [
         GetFile(module.path, module.version, ZIP, 0),
-        Follow(ZipName(module.path, module.version, digest(data), None), 0, scene.eve.record),
+        Follow(ZipName(module.path, module.version, digest(data), None), 0, pair.eve.record),
     ]
     metadata_request = GetMetadata(module.path, module.version, MOD, False, 0, 8)
-    scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
+    pair.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
     for request in requests:
-        assert await refused(scene.eve, scene.ann, request) == NOT_HELD
-    assert (await body(scene.eve, scene.ann, metadata_request))[0] == MetadataHead(FETCH_YOURSELF)
-    scene.mesh.policy.vpn_addresses = frozenset({"10.8.0.5"})
-    assert (await body(scene.eve, scene.ann, requests[0]))[1] == data
-    assert (await body(scene.eve, scene.ann, metadata_request))[0] == MetadataHead(READY)
+        assert await refused(pair.eve, pair.ann, request) == NOT_HELD
+    assert (await body(pair.eve, pair.ann, metadata_request))[0] == MetadataHead(FETCH_YOURSELF)
+    pair.mesh.policy.vpn_addresses = frozenset({"10.8.0.5"})
+    assert (await body(pair.eve, pair.ann, requests[0]))[1] == data
+    assert (await body(pair.eve, pair.ann, metadata_request))[0] == MetadataHead(READY)
 
 
 @pytest.mark.parametrize("how", ["over a VPN", "paused", "on a weak battery"])
-async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    await wait_offered(scene.ann, module)
-    name = scene.world.log.name
+async def test_paused_node_does_not_reveal_its_files(pair: HostilePair, how: str) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    await wait_offered(pair.ann, module)
+    name = pair.world.log.name
     requests = [
         AskRecord(name, module.path, module.version, 0, 8),
-        AskTile(name, 0, 0, scene.world.log.size),
+        AskTile(name, 0, 0, pair.world.log.size),
         GetVersions(module.path),
         Lookup((str(module),)),
     ]
     empty_responses = [NotHeld(), NotHeld(), Versions(()), LookupReply((Location((), None),), ())]
 
     async def responses() -> list[object]:
-        return [(await scene.eve.ask(scene.ann, request)).message for request in requests]
+        return [(await pair.eve.ask(pair.ann, request)).message for request in requests]
 
     assert not set(map(str, await responses())) & set(map(str, empty_responses))
     match how:
         case "over a VPN":
-            scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
+            pair.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
         case "paused":
-            await scene.ann.control("POST", "pause", {"paused": True})
+            await pair.ann.control("POST", "pause", {"paused": True})
         case _:
-            scene.mesh.policy.suspend_reason = "the battery is at 20%"
+            pair.mesh.policy.suspend_reason = "the battery is at 20%"
     actual = await responses()
     assert actual[:3] == empty_responses[:3]
     assert actual[3].locations == empty_responses[3].locations
-    head = (await scene.eve.ask(scene.ann, AskHead(name, 0))).message
-    assert head == HeadBundle(scene.world.log.head(), ())  # The head is the same everywhere, so it reveals nothing.
+    head = (await pair.eve.ask(pair.ann, AskHead(name, 0))).message
+    assert head == HeadBundle(pair.world.log.head(), ())  # The head is the same everywhere, so it reveals nothing.
 
 
-async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
+async def test_stored_files_are_not_revealed_over_a_vpn(pair: HostilePair) -> None:
     """Eve is the home of some of the files."""
-    scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
-    module = scene.next_version()
-    await cache_module(scene, module)
-    await wait_offered(scene.ann, module)  # Ann is its home too, so she finds her own offer.
-    messages = [message for message in scene.eve.received if isinstance(message, Advert | Release)]
+    pair.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
+    module = pair.next_version()
+    await cache_module(pair, module)
+    await wait_offered(pair.ann, module)  # Ann is its home too, so she finds her own offer.
+    messages = [message for message in pair.eve.received if isinstance(message, Advert | Release)]
     assert not any(isinstance(message, Advert) or message.holding for message in messages)
 
 
-async def test_teams_and_an_explicit_limit_allow_vpns(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_teams_and_an_explicit_limit_allow_vpns(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     addresses = select_addresses([ETHERNET, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
     monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (addresses, 0))
-    mesh = scene.mesh
+    mesh = pair.mesh
     mesh._publish_addresses(mesh._read_local_addresses())
     assert mesh.policy.vpn_addresses == frozenset()
     mesh.policy.is_public = True
@@ -183,37 +183,37 @@ async def test_teams_and_an_explicit_limit_allow_vpns(scene: Scene, monkeypatch:
     assert mesh.policy.vpn_addresses == frozenset()
 
 
-async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    module = scene.next_version()
-    await cache_module(scene, module)
-    mesh = scene.mesh
+async def test_node_reports_why_it_does_not_share(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = pair.next_version()
+    await cache_module(pair, module)
+    mesh = pair.mesh
     reconsidered = []
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: 20)
     policy = upload_policy.UploadPolicy(
         AUTO, False, mesh.policy, lambda: reconsidered.append(mesh.policy.is_uploading)
     )
     await policy.check()
-    assert await refused(scene.eve, scene.ann, GetFile(module.path, module.version, ZIP, 0)) == BUSY
-    report = (await scene.ann.status())["mesh"]
+    assert await refused(pair.eve, pair.ann, GetFile(module.path, module.version, ZIP, 0)) == BUSY
+    report = (await pair.ann.status())["mesh"]
     assert report["reluctance"] == "the battery is at 20%"
-    assert not can_upload(scene)
+    assert not can_upload(pair)
     await policy.check()
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
     await policy.check()
     assert reconsidered == [False, True]
-    assert (await scene.ann.status())["mesh"]["reluctance"] is None
-    assert can_upload(scene)
-    assert (await scene.ann.get(FileKey(module, FileKind.ZIP))).status_code == 200
+    assert (await pair.ann.status())["mesh"]["reluctance"] is None
+    assert can_upload(pair)
+    assert (await pair.ann.get(FileKey(module, FileKind.ZIP))).status_code == 200
 
 
-async def test_node_that_does_not_share_sends_no_pieces(scene: Scene) -> None:
+async def test_node_that_does_not_share_sends_no_pieces(pair: HostilePair) -> None:
     """Pieces go neither to new followers nor to existing ones."""
-    module = scene.world.publish(scene.versions(), text=noise(8 * PIECE_THRESHOLD))
-    await cache_module(scene, module)
-    name = ZipName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
-    response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+    module = pair.world.publish(pair.versions(), text=noise(8 * PIECE_THRESHOLD))
+    await cache_module(pair, module)
+    name = ZipName(module.path, module.version, hashlib.sha256(pair.world.zips[module]).digest(), None)
+    response = await pair.eve.ask(pair.ann, Follow(name, 0, pair.eve.record))
     await anext(response)
-    scene.mesh.policy.suspend_reason = "the battery is at 20%"
-    assert await refused(scene.eve, scene.ann, GetPieces(name, 0, 1)) == BUSY
+    pair.mesh.policy.suspend_reason = "the battery is at 20%"
+    assert await refused(pair.eve, pair.ann, GetPieces(name, 0, 1)) == BUSY
     await response.discard()
-    assert await refused(scene.eve, scene.ann, Follow(name, 0, scene.eve.record)) == BUSY
+    assert await refused(pair.eve, pair.ann, Follow(name, 0, pair.eve.record)) == BUSY

@@ -18,16 +18,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.go.gomod.module import ModuleVersion
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
     from tests.world import Client
 
 KINDS = (FileKind.MOD, FileKind.ZIP)
 
 
-def advertised(scene: Scene) -> dict[bytes, Holding]:
+def advertised(pair: HostilePair) -> dict[bytes, Holding]:
     """Return the files that Ann has advertised to Eve, who is a home for every key."""
     holdings: dict[bytes, Holding] = {}
-    for message in scene.eve.received:
+    for message in pair.eve.received:
         if isinstance(message, Advert):
             if message.starts_log:
                 holdings.clear()
@@ -37,28 +37,28 @@ def advertised(scene: Scene) -> dict[bytes, Holding]:
     return holdings
 
 
-async def wait_advertised(scene: Scene, expected: set[bytes]) -> None:
-    await wait_until(lambda: set(advertised(scene)) == expected)
+async def wait_advertised(pair: HostilePair, expected: set[bytes]) -> None:
+    await wait_until(lambda: set(advertised(pair)) == expected)
 
 
 def keys(module: ModuleVersion, *kinds: FileKind) -> set[bytes]:
     return {key_of_file(SWARM, FileKey(module, kind)) for kind in kinds or KINDS}
 
 
-async def download(scene: Scene, module: ModuleVersion) -> None:
+async def download(pair: HostilePair, module: ModuleVersion) -> None:
     for kind in FileKind:
-        assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
+        assert (await pair.ann.get(FileKey(module, kind))).status_code == 200
 
 
-async def test_verified_files_are_advertised(scene: Scene) -> None:
-    module, unlisted = scene.next_version(), scene.world.publish(scene.versions(), recorded=False)
-    await download(scene, module)
-    await download(scene, unlisted)
-    await wait_advertised(scene, keys(module))
-    data = scene.world.zips[module]
+async def test_verified_files_are_advertised(pair: HostilePair) -> None:
+    module, unlisted = pair.next_version(), pair.world.publish(pair.versions(), recorded=False)
+    await download(pair, module)
+    await download(pair, unlisted)
+    await wait_advertised(pair, keys(module))
+    data = pair.world.zips[module]
     key = key_of_file(SWARM, FileKey(module, FileKind.ZIP))
-    assert advertised(scene)[key] == Holding(key, digest(data), len(data))
-    assert set(scene.mesh.store_advertiser.offered()) == {FileKey(module, kind) for kind in KINDS}
+    assert advertised(pair)[key] == Holding(key, digest(data), len(data))
+    assert set(pair.mesh.store_advertiser.offered()) == {FileKey(module, kind) for kind in KINDS}
 
 
 async def remove(ann: Client, module: ModuleVersion) -> None:
@@ -75,36 +75,36 @@ async def poison(ann: Client, module: ModuleVersion) -> None:
 
 
 @pytest.mark.parametrize("delete", [remove, quarantine, poison], ids=lambda verb: verb.__name__)
-async def test_deleted_files_are_withdrawn(scene: Scene, delete: Callable[..., object]) -> None:
-    module, other = scene.next_version(), scene.next_version()
-    await download(scene, module)
-    await download(scene, other)
-    await wait_advertised(scene, keys(module) | keys(other))
-    await delete(scene.ann, module)  # type: ignore[misc]
-    await wait_advertised(scene, keys(other))
-    assert set(scene.mesh.store_advertiser.offered()) == {FileKey(other, kind) for kind in KINDS}
+async def test_deleted_files_are_withdrawn(pair: HostilePair, delete: Callable[..., object]) -> None:
+    module, other = pair.next_version(), pair.next_version()
+    await download(pair, module)
+    await download(pair, other)
+    await wait_advertised(pair, keys(module) | keys(other))
+    await delete(pair.ann, module)  # type: ignore[misc]
+    await wait_advertised(pair, keys(other))
+    assert set(pair.mesh.store_advertiser.offered()) == {FileKey(other, kind) for kind in KINDS}
 
 
-async def test_evicted_zip_is_advertised_again_once_refetched(scene: Scene) -> None:
-    module, other = scene.next_version(), scene.next_version()
-    await download(scene, module)
-    await download(scene, other)
-    await wait_advertised(scene, keys(module) | keys(other))
-    store = scene.ann.node.store
+async def test_evicted_zip_is_advertised_again_once_refetched(pair: HostilePair) -> None:
+    module, other = pair.next_version(), pair.next_version()
+    await download(pair, module)
+    await download(pair, other)
+    await wait_advertised(pair, keys(module) | keys(other))
+    store = pair.ann.node.store
     store.flush()
     [found] = [candidate for candidate in store.zips_page(None)[0] if candidate.key.module == module]
     assert await trio.to_thread.run_sync(store.evict, found, "a test") > 0
-    await wait_advertised(scene, keys(module, FileKind.MOD) | keys(other))
-    assert FileKey(module, FileKind.ZIP) not in scene.mesh.store_advertiser.offered()
-    await download(scene, module)
-    await wait_advertised(scene, keys(module) | keys(other))
+    await wait_advertised(pair, keys(module, FileKind.MOD) | keys(other))
+    assert FileKey(module, FileKind.ZIP) not in pair.mesh.store_advertiser.offered()
+    await download(pair, module)
+    await wait_advertised(pair, keys(module) | keys(other))
 
 
-async def test_pausing_withdraws_all_and_resuming_readvertises(scene: Scene) -> None:
-    module = scene.next_version()
-    await download(scene, module)
-    await wait_advertised(scene, keys(module))
-    await scene.ann.control("POST", "pause", {"paused": True})
-    await wait_advertised(scene, set())
-    await scene.ann.control("POST", "pause", {"paused": False})
-    await wait_advertised(scene, keys(module))
+async def test_pausing_withdraws_all_and_resuming_readvertises(pair: HostilePair) -> None:
+    module = pair.next_version()
+    await download(pair, module)
+    await wait_advertised(pair, keys(module))
+    await pair.ann.control("POST", "pause", {"paused": True})
+    await wait_advertised(pair, set())
+    await pair.ann.control("POST", "pause", {"paused": False})
+    await wait_advertised(pair, keys(module))

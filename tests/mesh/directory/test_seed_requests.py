@@ -19,7 +19,8 @@ from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_REPLICATE_FILES, AdvertAck, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
 from p2pmods.protocol.identity.key import node_id
-from tests.mesh.world import KEYS, SWARM
+from tests.mesh.fakes import FakeLinks
+from tests.mesh.link_pools import KEYS, SWARM
 from tests.privacy import FixedPrivacy
 
 if TYPE_CHECKING:
@@ -56,20 +57,19 @@ class ReplicationHarness:
     def __post_init__(self) -> None:
         self.own_record = SimpleNamespace(seeds=frozenset())
         self.rendezvous = Rendezvous([ANN, BOB, EVE, DAN, FAY])
-        links: Any = SimpleNamespace(node_id=ANN, host=self.hosts.get, request=self._request)
+        self.links: Any = FakeLinks(ANN, self._respond, hosts=self.hosts)
         own_record: Any = self.own_record
         policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=self.is_public)
         self.replication = SeedRequests(
-            SWARM, links, own_record, self.rendezvous, lambda host: host == LAN, policy, self.limits
+            SWARM, self.links, own_record, self.rendezvous, lambda host: host == LAN, policy, self.limits
         )
 
     def begin(self, *seeds: str) -> None:
         self.own_record.seeds = frozenset(seeds)
         self.nursery.start_soon(self.replication.run)
 
-    async def _request(self, node: str, message: Replicate, *, deadline: float, not_over: frozenset[str]) -> Any:
-        await trio.lowlevel.checkpoint()
-        assert deadline > trio.current_time()
+    async def _respond(self, node: str, message: Replicate) -> Any:
+        assert self.links.deadlines[-1] > trio.current_time()
         self.requests.append((node, message.files))
         await trio.sleep(self.slow.get(node, 0.0))
         if node in self.unresponsive:
@@ -78,7 +78,7 @@ class ReplicationHarness:
         accepted = min(len(message.files), self.capacity.get(node, MAX_REPLICATE_FILES))
         if node in self.capacity:
             self.capacity[node] -= accepted
-        return SimpleNamespace(message=self.answer or ReplicateAck(accepted), discard=trio.lowlevel.checkpoint)
+        return self.answer or ReplicateAck(accepted)
 
     def announced_to(self, node: str) -> list[str]:
         return [name for to, names in self.requests if to == node for name in names]

@@ -9,11 +9,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.base.errors import PeerError
 from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.service import REFUSED, DirectoryClient, DirectoryServer
-from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.advertiser import Advertiser
@@ -49,7 +47,8 @@ from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.transfer.limits import DownloadLimits
-from tests.mesh.world import KEYS, SWARM
+from tests.mesh.fakes import SILENCE, FakeLinks
+from tests.mesh.link_pools import KEYS, SWARM
 from tests.privacy import FixedPrivacy
 
 if TYPE_CHECKING:
@@ -66,60 +65,12 @@ def record_of(number: int) -> bytes:
     return sign_record(NodeRecord(public_bytes(key), bytes(8), 1, (Endpoint("10.9.0.1", 7000),), DIRECTOR), key).raw
 
 
-class FakeLinks:
-    """Ann's links. Every other node responds with `response`: a message, an exception, or None for a timeout."""
-
-    def __init__(self) -> None:
-        self.handlers: dict[type, Any] = {}
-        self.ends_at = "10.9.0.2"
-        self.adaptive_timeout = AdaptiveTimeout()
-        self.requests: list[tuple[str, object]] = []
-        self.notifications: list[tuple[str, object]] = []
-        self.response: object = PeerError("", "does not answer")
-
-    def on(self, kind: type, handler: object) -> None:
-        self.handlers[kind] = handler
-
-    def is_linked(self, node: str) -> bool:
-        return True
-
-    def local_host(self, node: str) -> str:
-        return self.ends_at
-
-    async def ask(self, node: str, message: object, seconds: float, *, not_over: frozenset[str] = frozenset()) -> Any:
-        await trio.lowlevel.checkpoint()
-        self.requests.append((node, message))
-        if isinstance(self.response, Exception):
-            raise self.response
-        if self.response is None:
-            await trio.sleep(seconds)
-            raise PeerError(node, "did not answer in time")
-        return self.response
-
-    async def notify(self, node: str, message: object) -> None:
-        await trio.lowlevel.checkpoint()
-        self.notifications.append((node, message))
-
-
-class FakeCall:
-    def __init__(self, peer: str, message: object) -> None:
-        self.peer, self.message, self.local_host = peer, message, "10.9.0.2"
-        self.answer: Any = None
-
-    async def reply(self, message: object) -> None:
-        await trio.lowlevel.checkpoint()
-        self.answer = message
-
-    async def refuse(self, code: int, text: str) -> None:
-        await trio.lowlevel.checkpoint()
-        self.answer = (code, text)
-
-
 class DirectoryHarness:
     """Ann's directory client and server, with fake links."""
 
     def __init__(self, directors: tuple[str, ...] = (ANN,), limits: DirectoryLimits | None = None) -> None:
-        self.links = FakeLinks()
+        self.links = FakeLinks(ANN)
+        self.links.link(BOB, EVE)
         self.stops: list[tuple[str, Stop]] = []
         self.policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=False)
         rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1), limits=DirectoryLimits())
@@ -158,10 +109,9 @@ class DirectoryHarness:
         )
 
     async def ask(self, message: object, peer: str = EVE) -> Any:
-        """Deliver `message` from `peer`, and return Ann's response."""
-        call = FakeCall(peer, message)
-        await self.links.handlers[type(message)](call)
-        return call.answer
+        """Deliver `message` from `peer`, and return Ann's response, or the code and the text of her refusal."""
+        call = await self.links.receive(peer, message)
+        return (call.answer, call.reason) if call.reason else call.answer
 
 
 @pytest.fixture
@@ -196,7 +146,7 @@ async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Directo
 
 async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     case = DirectoryHarness((ANN, BOB), DirectoryLimits(max_pending_claims=2))
-    case.links.response = None  # Bob never says whether Ann may grant the lease.
+    case.links.response = SILENCE  # Bob never says whether Ann may grant the lease.
     await nursery.start(case.client.run)
     modules = [f"example.org/acme/widget@v1.0.{number}" for number in range(3)]
     answers: list[Any] = []
@@ -265,12 +215,12 @@ async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: 
     await case.client.tell(Tell(ANN, Stop(KEY, bytes(16), None, None)))
     assert [node for node, _ in case.stops] == [ANN]
     assert case.links.requests == []
-    assert case.links.notifications == []
+    assert case.links.notices == []
 
 
 async def test_missing_response_is_none(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
-    case.links.response = None
+    case.links.response = SILENCE
     start = trio.current_time()
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
     assert trio.current_time() - start == pytest.approx(2.0)  # One extra second is allowed for the link.
@@ -308,7 +258,7 @@ async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockC
 
 async def test_waiting_claims_end_after_a_sleep(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     case = DirectoryHarness((ANN, BOB))
-    case.links.response = None
+    case.links.response = SILENCE
     await nursery.start(case.client.run)
     answers: list[Any] = []
 
@@ -328,7 +278,7 @@ async def test_stopped_directory_sends_nothing(autojump_clock: MockClock) -> Non
         await nursery.start(case.client.run)
         nursery.cancel_scope.cancel()
     case.client.tell_soon([Tell(BOB, "late")])
-    assert case.links.notifications == []
+    assert case.links.notices == []
 
 
 async def test_dead_provider_is_forgotten_after_a_minute(autojump_clock: MockClock, case: DirectoryHarness) -> None:

@@ -9,7 +9,7 @@ from p2pmods.base.errors import PeerRefused, PeerTimeout
 from p2pmods.mesh.links.adaptive_timeout import BASE_LATENCY, MAX_LATENCY, SAMPLE_TTL, AdaptiveTimeout
 from p2pmods.mesh.links.dialer import HEAD_START
 from p2pmods.protocol.wire import mux
-from tests.mesh.world import Echo, Unhandled, ask, world
+from tests.mesh.link_pools import Echo, Unhandled, ask, open_link_pools
 from tests.polling import wait_until
 
 
@@ -41,8 +41,8 @@ def respond_when(links, event):
 
 
 async def test_late_response_to_an_abandoned_request_extends_later_timeouts(tmp_path):
-    async with world(tmp_path) as w:
-        ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob, may_respond = await pools.start(), await pools.start(), trio.Event()
         respond_when(bob, may_respond)
         await ask(ann, bob)
         with pytest.raises(PeerTimeout):
@@ -54,8 +54,8 @@ async def test_late_response_to_an_abandoned_request_extends_later_timeouts(tmp_
 
 
 async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_path, nursery):
-    async with world(tmp_path) as w:
-        ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob, may_respond = await pools.start(), await pools.start(), trio.Event()
         respond_when(bob, may_respond)
 
         async def congest():
@@ -68,8 +68,8 @@ async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_
 
 
 async def test_ask_returns_the_response_or_raises_the_refusal(tmp_path):
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         assert await ann.ask(bob.node_id, Echo("hello"), 30) == Echo("hello")
         with pytest.raises(PeerRefused):
             await ann.ask(bob.node_id, Unhandled(), 30)
@@ -77,8 +77,8 @@ async def test_ask_returns_the_response_or_raises_the_refusal(tmp_path):
 
 @pytest.mark.parametrize("is_congested", [False, True])
 async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, is_congested):
-    async with world(tmp_path) as w:
-        ann, bob, introduced = await w.start(), await w.start(), trio.Event()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob, introduced = await pools.start(), await pools.start(), trio.Event()
 
         async def check_slowly(_endpoint):
             with trio.move_on_after(2 * HEAD_START if is_congested else 20):
@@ -97,14 +97,14 @@ async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, 
 
 
 async def test_slow_ping_on_a_congested_network_does_not_close_the_link(tmp_path, monkeypatch):
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         await ask(ann, bob)
         monkeypatch.setattr(mux, "ACTIVE_PING_INTERVAL", 0.0)
         monkeypatch.setattr(mux, "ACTIVE_PONG_TIMEOUT", 1.0)
         ann.adaptive_timeout.record_response(sent_at=trio.current_time() - MAX_LATENCY, now=trio.current_time())
         bobs_link = bob.table.find(ann.node_id)
         bobs_link._is_blocked = True
-        w.nursery.start_soon(ask, ann, bob)
+        pools.nursery.start_soon(ask, ann, bob)
         await trio.sleep(1.3)
         assert ann.is_linked(bob.node_id)

@@ -14,13 +14,13 @@ from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.frames import LENGTH, PREFACE, FrameDecoder, FrameKind, encode_frame, encode_header
-from tests.mesh.world import KEYS, SWARM, Echo, GetBytes, ask, soon, world
+from tests.mesh.link_pools import KEYS, SWARM, Echo, GetBytes, ask, open_link_pools, soon
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
     from pathlib import Path
 
-    from tests.mesh.world import World
+    from tests.mesh.link_pools import LinkPools
 
 EVE = KEYS[7]
 HEAD = encode(GetBytes(100))
@@ -46,9 +46,9 @@ class Wire:
 
 
 @asynccontextmanager
-async def scripted_eve(w: World, script: Callable[[Wire], Awaitable[None]]) -> AsyncIterator[str]:
+async def scripted_eve(pools: LinkPools, script: Callable[[Wire], Awaitable[None]]) -> AsyncIterator[str]:
     """Run Eve and yield her node ID. Each connection to her is passed to `script`, and closed when that returns."""
-    context = tls_contexts(SWARM, EVE, w.directory).server
+    context = tls_contexts(SWARM, EVE, pools.directory).server
 
     async def serve(stream: trio.SocketStream) -> None:
         secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
@@ -62,7 +62,7 @@ async def scripted_eve(w: World, script: Callable[[Wire], Awaitable[None]]) -> A
 
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     name = node_id(EVE)
-    w.endpoints[name] = [Endpoint("127.0.0.1", listener.socket.getsockname()[1])]
+    pools.endpoints[name] = [Endpoint("127.0.0.1", listener.socket.getsockname()[1])]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, serve, [listener])
         yield name
@@ -77,8 +77,8 @@ async def test_peer_dies_at_99_percent_of_a_body(tmp_path: Path) -> None:
             encode_frame(FrameKind.DATA, request, bytes(99)),
         )
 
-    async with world(tmp_path) as w, scripted_eve(w, die) as eve:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools, scripted_eve(pools, die) as eve:
+        ann = await pools.start()
         response = await ann.request(eve, GetBytes(100), deadline=soon())
         assert await anext(response) == bytes(99)
         with pytest.raises(PeerError, match="connection closed"):
@@ -113,8 +113,8 @@ async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, 
             pass
         done.set()
 
-    async with world(tmp_path) as w, scripted_eve(w, violate_protocol) as eve:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools, scripted_eve(pools, violate_protocol) as eve:
+        ann, bob = await pools.start(), await pools.start()
         with pytest.raises(PeerError, match=reason):
             async for _ in await ann.request(eve, GetBytes(100), deadline=soon()):
                 pass
@@ -131,8 +131,8 @@ async def test_malformed_response_fails_only_its_request(tmp_path: Path, respons
             request = await wire.receive(FrameKind.REQUEST)
             await wire.send(encode_frame(FrameKind.ANSWER, request, response))
 
-    async with world(tmp_path) as w, scripted_eve(w, send_garbage) as eve:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools, scripted_eve(pools, send_garbage) as eve:
+        ann = await pools.start()
         for _ in range(2):
             with pytest.raises(PeerError, match="malformed message"):
                 await ann.request(eve, GetBytes(100), deadline=soon())
@@ -146,8 +146,8 @@ async def test_retries_on_closing_links_are_limited(tmp_path: Path) -> None:
         while await wire.stream.receive_some():
             pass
 
-    async with world(tmp_path) as w, scripted_eve(w, leave) as eve:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools, scripted_eve(pools, leave) as eve:
+        ann = await pools.start()
         with pytest.raises(PeerError, match="connection keeps closing"):
             await ann.request(eve, GetBytes(100), deadline=soon())
         assert ann.statistics().reserved_bytes == 0
@@ -163,8 +163,8 @@ async def test_goaway_during_a_response_is_a_peer_error(tmp_path: Path) -> None:
         while await wire.stream.receive_some():
             pass
 
-    async with world(tmp_path) as w, scripted_eve(w, leave) as eve:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools, scripted_eve(pools, leave) as eve:
+        ann = await pools.start()
         response = await ann.request(eve, GetBytes(100), deadline=soon())
         with pytest.raises(PeerError, match="closed in the middle of the response"):
             await anext(response)
@@ -174,7 +174,7 @@ async def test_disconnect_before_the_response_is_a_peer_error(tmp_path: Path) ->
     async def die(wire: Wire) -> None:
         await wire.receive(FrameKind.REQUEST)
 
-    async with world(tmp_path) as w, scripted_eve(w, die) as eve:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools, scripted_eve(pools, die) as eve:
+        ann = await pools.start()
         with pytest.raises(PeerError, match="connection closed"):
             await ann.request(eve, GetBytes(100), deadline=soon())

@@ -17,7 +17,7 @@ from p2pmods.mesh.links.tls_sockets import keep_queue_short, tls_contexts
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.frames import CREDIT, PREFACE, FrameKind, encode_frame
-from tests.mesh.world import KEYS, SWARM, Echo, GetBytes, Unhandled, ask, soon, world
+from tests.mesh.link_pools import KEYS, SWARM, Echo, GetBytes, Unhandled, ask, open_link_pools, soon
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -53,15 +53,15 @@ def test_without_notsent_lowat_the_send_buffer_is_small(monkeypatch: pytest.Monk
 
 
 async def test_second_handler_for_a_message_is_an_error(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         with pytest.raises(ValueError, match="Echo already has a handler"):
             ann.on(Echo, ann.handler_for(Echo))  # type: ignore[arg-type]
 
 
 async def test_canceled_handler_with_failing_tasks_is_contained(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         started, finished = trio.Event(), trio.Event()
 
         async def fail_on_cancel() -> None:
@@ -90,8 +90,8 @@ async def test_canceled_handler_with_failing_tasks_is_contained(tmp_path: Path) 
 
 
 async def test_request_is_refused_if_its_handler_does_not_respond(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
 
         async def never_respond(_: PeerRequest) -> None:
             await trio.lowlevel.checkpoint()
@@ -105,8 +105,8 @@ async def test_request_is_refused_if_its_handler_does_not_respond(tmp_path: Path
 async def test_internal_error_in_one_link_ends_only_that_link(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with world(tmp_path) as w:
-        ann, bob, carl = [await w.start() for _ in range(3)]
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob, carl = [await pools.start() for _ in range(3)]
         await ask(ann, carl)
         original = Link._dispatch
 
@@ -122,8 +122,8 @@ async def test_internal_error_in_one_link_ends_only_that_link(
 
 
 async def test_internal_error_in_address_lookup_fails_only_the_dial(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         known = ann.addresses
 
         def fail(_: str) -> list[Endpoint]:
@@ -137,8 +137,8 @@ async def test_internal_error_in_address_lookup_fails_only_the_dial(tmp_path: Pa
 
 
 async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(write_timeout=0.05))
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(limits=LinkLimits(write_timeout=0.05))
         stream = await trio.open_tcp_stream("127.0.0.1", ann.port)
         stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         secure = trio.SSLStream(stream, tls_contexts(SWARM, KEYS[7], tmp_path).client, https_compatible=True)
@@ -153,8 +153,8 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
 
 
 async def test_node_at_its_connection_limit_does_not_dial(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob, carl = await w.start(limits=LinkLimits(max_links=1)), await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob, carl = await pools.start(limits=LinkLimits(max_links=1)), await pools.start(), await pools.start()
         body = await ann.request(bob.node_id, GetBytes(10_000_000), deadline=soon())
         with pytest.raises(PeerError, match="connection limit"):
             await ask(ann, carl)
@@ -162,18 +162,18 @@ async def test_node_at_its_connection_limit_does_not_dial(tmp_path: Path) -> Non
 
 
 async def test_stopped_node_cannot_send_requests(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         ann._nursery = None
         with pytest.raises(PeerError, match="not running"):
             await ask(ann, bob)
 
 
 async def test_second_link_serves_when_the_first_closes(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(is_known=False), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(is_known=False), await pools.start()
         for _ in range(2):  # Bob briefly has both links: Ann dialed them, so she decides which one closes.
-            await ann.dial(w.endpoints[bob.node_id][0], deadline=soon())
+            await ann.dial(pools.endpoints[bob.node_id][0], deadline=soon())
         for number in range(20):
             assert await ask(bob, ann, str(number)) == Echo(str(number))
         assert bob.statistics().dialed == 0
@@ -181,8 +181,8 @@ async def test_second_link_serves_when_the_first_closes(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x91\x01"])
 async def test_malformed_notice_is_ignored(tmp_path: Path, data: bytes) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         await ask(ann, bob)
         (link,) = ann.table
         link.notify(data)

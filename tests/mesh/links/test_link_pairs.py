@@ -14,7 +14,7 @@ from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.admission import LinkTable
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.tls_sockets import SecureSocket
-from tests.mesh.world import KEYS, Echo, GetBytes, Unhandled, ask, endpoint_of, read_all, soon, world
+from tests.mesh.link_pools import KEYS, Echo, GetBytes, Unhandled, ask, endpoint_of, open_link_pools, read_all, soon
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -35,13 +35,13 @@ def dial_directions(links: Links) -> list[bool]:
 
 async def test_restarted_node_replaces_its_old_link(tmp_path: Path) -> None:
     """The other side has not noticed the restart, and would otherwise keep the old link that it dialed."""
-    async with world(tmp_path) as w:
+    async with open_link_pools(tmp_path) as pools:
         low, high = (
-            await w.start(key=KEYS[0], limits=LinkLimits(simultaneous_dial_window=0)),
-            await w.start(key=KEYS[1]),
+            await pools.start(key=KEYS[0], limits=LinkLimits(simultaneous_dial_window=0)),
+            await pools.start(key=KEYS[1]),
         )
         assert await low.dial(endpoint_of(high), deadline=soon()) == high.node_id
-        restarted = await w.start(key=KEYS[1], is_known=False)
+        restarted = await pools.start(key=KEYS[1], is_known=False)
         assert await restarted.dial(endpoint_of(low), deadline=soon()) == low.node_id
         await wait_links(low, 1)
         assert dial_directions(low) == [False]
@@ -51,8 +51,8 @@ async def test_restarted_node_replaces_its_old_link(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("order", ["lower first", "higher first", "together"])
 async def test_link_dialed_by_the_lower_id_survives(tmp_path: Path, order: str) -> None:
-    async with world(tmp_path) as w:
-        low, high = await w.start(key=KEYS[0]), await w.start(key=KEYS[1])
+    async with open_link_pools(tmp_path) as pools:
+        low, high = await pools.start(key=KEYS[0]), await pools.start(key=KEYS[1])
         assert low.node_id < high.node_id
 
         async def dial(dialer: Links, other: Links) -> None:
@@ -73,8 +73,8 @@ async def test_link_dialed_by_the_lower_id_survives(tmp_path: Path, order: str) 
 
 
 async def test_requests_on_the_dropped_link_are_answered(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        low, high = await w.start(key=KEYS[0]), await w.start(key=KEYS[1])
+    async with open_link_pools(tmp_path) as pools:
+        low, high = await pools.start(key=KEYS[0]), await pools.start(key=KEYS[1])
         gate, started = trio.Event(), trio.Event()
 
         async def wait(call: PeerRequest) -> None:
@@ -101,8 +101,8 @@ async def test_requests_on_the_dropped_link_are_answered(tmp_path: Path) -> None
 
 
 async def test_simultaneous_dials_lose_no_request(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        nodes = [await w.start() for _ in range(4)]
+    async with open_link_pools(tmp_path) as pools:
+        nodes = [await pools.start() for _ in range(4)]
         async with trio.open_nursery() as nursery:
             for _ in range(5):
                 for dialer in nodes:
@@ -128,8 +128,8 @@ async def test_first_link_stays_until_the_peer_has_accepted_the_second(
             if not succeeds:
                 raise ConnectionResetError
 
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         await ask(ann, bob)
         (first,) = ann.table
 
@@ -166,8 +166,8 @@ async def test_losing_link_stays_until_the_peer_has_accepted_the_survivor(
 
     monkeypatch.setattr(SecureSocket, "handshake", hold_first_handshake)
     limits = LinkLimits(simultaneous_dial_window=60)
-    async with world(tmp_path) as w:
-        low, high = await w.start(key=KEYS[0], limits=limits), await w.start(key=KEYS[1], limits=limits)
+    async with open_link_pools(tmp_path) as pools:
+        low, high = await pools.start(key=KEYS[0], limits=limits), await pools.start(key=KEYS[1], limits=limits)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask, low, high)
             await is_held.wait()
@@ -191,8 +191,8 @@ def test_only_the_node_that_dialed_both_links_closes_one(is_dialer: bool) -> Non
 
 
 async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         for _ in range(3):
             await ann.dial(endpoint_of(bob), deadline=soon())
         await wait_links(ann, 1)
@@ -202,8 +202,8 @@ async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
 
 
 async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         body = await ann.request(bob.node_id, GetBytes(10_000_000), deadline=soon())
         for link in bob.table:
             link.retire("to make room")
@@ -215,8 +215,8 @@ async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
 
 
 async def test_reset_fails_requests_and_new_ones_redial(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         body = await ann.request(bob.node_id, GetBytes(50_000_000), deadline=soon())
         ann.reset("this machine woke up")
         with pytest.raises(PeerError, match="this machine woke up"):
@@ -227,9 +227,9 @@ async def test_reset_fails_requests_and_new_ones_redial(tmp_path: Path) -> None:
 
 
 async def test_idle_links_close_unless_pinned(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(idle_timeout=0.0, idle_check_interval=1000))
-        idle, pinned, used = [await w.start() for _ in range(3)]
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(limits=LinkLimits(idle_timeout=0.0, idle_check_interval=1000))
+        idle, pinned, used = [await pools.start() for _ in range(3)]
         for peer in (idle, pinned, used):
             await ask(ann, peer)
         ann.table.pinned = frozenset([pinned.node_id])
@@ -244,16 +244,16 @@ async def test_idle_links_close_unless_pinned(tmp_path: Path) -> None:
 
 
 async def test_link_with_open_request_is_not_idle(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(idle_timeout=60)), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(limits=LinkLimits(idle_timeout=60)), await pools.start()
         await ask(ann, bob)
         ann.close_idle()
         assert ann.linked() == {bob.node_id}
 
 
 async def test_stopping_node_fails_its_open_requests(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         body = await ann.request(bob.node_id, GetBytes(50_000_000), deadline=soon())
         bob.reset("stopping")
         with pytest.raises(PeerError, match="connection closed"):
@@ -263,8 +263,8 @@ async def test_stopping_node_fails_its_open_requests(tmp_path: Path) -> None:
 
 async def test_small_response_overtakes_bulk_data(tmp_path: Path) -> None:
     """While bodies fill the link, a response waits only for the bytes that are already in the kernel and in TLS."""
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         gate = trio.Event()
 
         async def read_after_gate() -> int:

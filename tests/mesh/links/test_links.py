@@ -14,7 +14,17 @@ from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.events import Code
-from tests.mesh.world import Echo, GetBytes, Unhandled, ask, endpoint_of, listening, read_all, soon, world
+from tests.mesh.link_pools import (
+    Echo,
+    GetBytes,
+    Unhandled,
+    ask,
+    endpoint_of,
+    listening,
+    open_link_pools,
+    read_all,
+    soon,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -23,16 +33,16 @@ if TYPE_CHECKING:
 
 
 async def test_request_by_node_id(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         assert await ask(ann, bob, "hello") == Echo("hello")
         assert ann.linked() == {bob.node_id}
         assert bob.linked() == {ann.node_id}
 
 
 async def test_both_sides_request_over_one_link(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(is_known=False), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(is_known=False), await pools.start()
         await ask(ann, bob)
         assert await ask(bob, ann, "back") == Echo("back")
         assert bob.statistics().dialed == 0
@@ -44,8 +54,8 @@ async def test_handlers_do_not_inherit_the_context_of_the_request_that_dialed(tm
     async def report_context(call: PeerRequest) -> None:
         await call.reply(Echo(f"{has_waiting_client()} {is_command_offline()}"))
 
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         ann.on(Unhandled, report_context)
         with client_waits(), offline_command(is_offline=True):
             await ask(ann, bob)
@@ -53,8 +63,8 @@ async def test_handlers_do_not_inherit_the_context_of_the_request_that_dialed(tm
 
 
 async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         async with trio.open_nursery() as nursery:
             for number in range(300):
                 nursery.start_soon(ask, ann, bob, str(number))
@@ -63,8 +73,8 @@ async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
 
 
 async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         first, has_left, dials = trio.CancelScope(), trio.Event(), []
 
         async def hold_dial(endpoint: Endpoint) -> bool:
@@ -90,8 +100,8 @@ async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("size", [0, 1, 100_000, 20_000_000])
 async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         response = await ann.request(bob.node_id, GetBytes(size), deadline=soon())
         assert response.message == GetBytes(size)
         assert response.length == size
@@ -101,8 +111,8 @@ async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
 
 
 async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         stopped = trio.Event()
 
         async def endless(call: PeerRequest) -> None:
@@ -125,8 +135,8 @@ async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
 
 
 async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         with pytest.raises(PeerRefused, match=f"unsupported message {Unhandled.__name__}") as caught:
             await ann.request(bob.node_id, Unhandled(), deadline=soon())
         assert caught.value.code == Code.UNKNOWN
@@ -136,8 +146,8 @@ async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
 
 
 async def test_refusal_has_code_and_text(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
 
         async def refuse(call: PeerRequest) -> None:
             await call.refuse(77, "not today")
@@ -152,8 +162,8 @@ async def test_refusal_has_code_and_text(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("internal_errors")
 @pytest.mark.parametrize("error", [RuntimeError("bug"), PeerError("x", "lost"), ExceptionGroup("", [OSError()])])
 async def test_failing_handler_fails_only_its_request(tmp_path: Path, error: Exception) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
 
         async def fail(call: PeerRequest) -> None:
             await trio.lowlevel.checkpoint()
@@ -169,8 +179,8 @@ async def test_failing_handler_fails_only_its_request(tmp_path: Path, error: Exc
 
 @pytest.mark.usefixtures("internal_errors")
 async def test_short_body_is_an_error(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
 
         async def short(call: PeerRequest) -> None:
             await call.reply_stream(call.message, 100)
@@ -184,8 +194,8 @@ async def test_short_body_is_an_error(tmp_path: Path) -> None:
 
 
 async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         senders: list[str] = []
         done = trio.Event()
 
@@ -201,32 +211,32 @@ async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
 
 
 async def test_notice_to_unreachable_node_is_dropped(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start(is_known=False)
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start(is_known=False)
         await ann.notify(bob.node_id, Unhandled())
         assert ann.linked() == frozenset()
 
 
 async def test_node_without_known_address_fails(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start(is_known=False)
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start(is_known=False)
         with pytest.raises(PeerError, match="no known address"):
             await ask(ann, bob)
 
 
 async def test_dead_address_does_not_block_the_next(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         with listening() as closed:
             dead_address = Endpoint("127.0.0.1", closed.getsockname()[1])
-        w.endpoints[bob.node_id].insert(0, dead_address)
+        pools.endpoints[bob.node_id].insert(0, dead_address)
         assert await ask(ann, bob) == Echo("hello")
 
 
 async def test_wrong_node_at_an_address_does_not_block_the_next(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob, eve = await w.start(), await w.start(), await w.start()
-        w.endpoints[bob.node_id].insert(0, endpoint_of(eve))
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob, eve = await pools.start(), await pools.start(), await pools.start()
+        pools.endpoints[bob.node_id].insert(0, endpoint_of(eve))
         assert await ask(ann, bob) == Echo("hello")
         assert ann.linked() == {bob.node_id}
         with pytest.raises(PeerError, match="a different node is listening"):
@@ -234,15 +244,15 @@ async def test_wrong_node_at_an_address_does_not_block_the_next(tmp_path: Path) 
 
 
 async def test_dial_returns_the_node_id(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start(is_known=False)
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start(is_known=False)
         assert await ann.dial(endpoint_of(bob), deadline=soon()) == bob.node_id
         assert await ask(ann, bob) == Echo("hello")
 
 
 async def test_node_cannot_link_to_itself(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann = await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start()
         with pytest.raises(PeerError, match="node's own address"):
             await ann.dial(endpoint_of(ann), deadline=soon())
         with pytest.raises(PeerError, match="node's own address"):
@@ -251,8 +261,8 @@ async def test_node_cannot_link_to_itself(tmp_path: Path) -> None:
 
 
 async def test_deadline_fails_request_and_cancels_handler(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         stopped = trio.Event()
 
         async def never(_: PeerRequest) -> None:
@@ -270,8 +280,8 @@ async def test_deadline_fails_request_and_cancels_handler(tmp_path: Path) -> Non
 
 
 async def test_canceled_request_cancels_its_handler(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         started, stopped = trio.Event(), trio.Event()
 
         async def never(_: PeerRequest) -> None:
@@ -293,8 +303,8 @@ async def test_canceled_request_cancels_its_handler(tmp_path: Path) -> None:
 
 
 async def test_canceled_reader_discards_the_body(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         response = await ann.request(bob.node_id, GetBytes(50_000_000), deadline=soon())
         with trio.CancelScope() as scope:
             async for _ in response:
@@ -304,8 +314,8 @@ async def test_canceled_reader_discards_the_body(tmp_path: Path) -> None:
 
 
 async def test_too_many_handlers_are_refused(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start(limits=LinkLimits(max_handlers=3))
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start(limits=LinkLimits(max_handlers=3))
         full, codes = trio.Event(), list[int]()
         started = 0
 
@@ -332,8 +342,8 @@ async def test_too_many_handlers_are_refused(tmp_path: Path) -> None:
 
 
 async def test_requests_beyond_128_are_queued(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
         gate, full = trio.Event(), trio.Event()
         started = 0
 

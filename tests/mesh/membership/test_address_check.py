@@ -3,7 +3,6 @@
 import socket
 from contextlib import asynccontextmanager
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -22,9 +21,10 @@ from p2pmods.protocol.membership.messages import Gossip, News
 from p2pmods.protocol.roles.messages import Directors, LegacyListDirectors
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.datagram_encryption import seal
+from tests.mesh.fakes import FakeLinks
 from tests.mesh.hostile_peer import TOKEN, digest, replying
+from tests.mesh.link_pools import KEYS
 from tests.mesh.samples import interface
-from tests.mesh.world import KEYS
 from tests.polling import wait_until
 
 
@@ -51,52 +51,52 @@ def fake_node(endpoint):
 
 
 @pytest.mark.parametrize("how", ["holds it", "fetches it"])
-async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
-    module = scene.next_version()
-    data = scene.world.zips[module]
+async def test_home_cannot_redirect_nodes_to_a_third_party(pair, how):
+    module = pair.next_version()
+    data = pair.world.zips[module]
     async with bystander() as (endpoint, connected):
         node, record = fake_node(endpoint)
-        scene.eve.handlers[Claim] = replying(
+        pair.eve.handlers[Claim] = replying(
             Providers((Provider(node, digest(data), len(data), 0),), (record,))
             if how == "holds it"
             else Wait(ActiveDownload(node, TOKEN, 0), limited=False, record=record)
         )
-        assert (await scene.ann.file(module, "zip")).status_code == 200
+        assert (await pair.ann.file(module, "zip")).status_code == 200
         assert connected == []
 
 
-async def test_forged_director_list_causes_no_connection(scene):
+async def test_forged_director_list_causes_no_connection(pair):
     async with bystander() as (endpoint, connected):
         node, record = fake_node(endpoint)
-        scene.eve.handlers[LegacyListDirectors] = replying(Directors((scene.eve.record, record)))
-        await scene.ask_for_directors_again()
+        pair.eve.handlers[LegacyListDirectors] = replying(Directors((pair.eve.record, record)))
+        await pair.ask_for_directors_again()
         with trio.fail_after(10):
-            while node not in scene.mesh.members.machine.members():
+            while node not in pair.mesh.members.machine.members():
                 news = encode(Gossip(News((record,))))
                 with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
                     sock.sendto(
-                        seal(scene.mesh.swarm.datagram_key, news, bytes(12)), ("127.0.0.1", scene.mesh.sockets.port)
+                        seal(pair.mesh.swarm.datagram_key, news, bytes(12)), ("127.0.0.1", pair.mesh.sockets.port)
                     )
                 await trio.sleep(0.05)
-        await scene.mesh.links.notify(node, LegacyListDirectors(record))
+        await pair.mesh.links.notify(node, LegacyListDirectors(record))
         assert connected == []
 
 
-async def test_director_cannot_redirect_nodes_to_a_third_party(scene):
+async def test_director_cannot_redirect_nodes_to_a_third_party(pair):
     async with bystander() as (endpoint, connected):
         _, record = fake_node(endpoint)
-        response = await scene.eve.ask(scene.ann, DialFor(record, (endpoint,)))
+        response = await pair.eve.ask(pair.ann, DialFor(record, (endpoint,)))
         assert isinstance(response.message, Introduced)
         assert connected == []
 
 
-async def test_only_confirmed_addresses_are_remembered(scene):
-    port, victim = scene.eve.links.port, Endpoint("10.66.0.1", 80)
+async def test_only_confirmed_addresses_are_remembered(pair):
+    port, victim = pair.eve.links.port, Endpoint("10.66.0.1", 80)
     endpoints = (victim, Endpoint("127.0.0.1", port))
-    scene.eve.publish(endpoints, DIRECTOR)
-    await wait_until(lambda: victim in scene.mesh.records.addresses(scene.eve.node_id))
-    scene.mesh._discovery._save()
-    [eve] = KnownPeers(scene.ann.node.config.data, scene.mesh.swarm.discovery_tag).read()
+    pair.eve.publish(endpoints, DIRECTOR)
+    await wait_until(lambda: victim in pair.mesh.records.addresses(pair.eve.node_id))
+    pair.mesh._discovery._save()
+    [eve] = KnownPeers(pair.ann.node.config.data, pair.mesh.swarm.discovery_tag).read()
     assert eve.endpoints == (Endpoint("127.0.0.1", port),)
 
 
@@ -112,8 +112,7 @@ async def open_address_check(host="127.0.0.1", *neighbors):
             machine = Membership(
                 KEYS[number], bytes(32), Random(number), now=trio.current_time(), distrust_accusations=True
             )
-            links = SimpleNamespace(on=lambda *_: None)
-            driver = SwimDriver(machine, links, [sock], lambda _event: None)
+            driver = SwimDriver(machine, FakeLinks(), [sock], lambda _event: None)
             members = members or driver
             await nursery.start(driver.run)
         local = select_addresses([interface("eth0", InterfaceKind.WIRED, f"{host}/8")], "", 7000)

@@ -13,6 +13,7 @@ from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.protocol.directory.bans import FIRST_TIMEOUT_BAN_DURATION, BanList
 from p2pmods.proxy.ingest.ingester import ingest_peer_metadata
+from tests.mesh.fakes import FakeLinks
 from tests.world import WIDGET
 
 
@@ -56,10 +57,8 @@ async def test_timeout_on_a_tile_is_not_treated_as_bad_data(kind) -> None:
 
 
 async def test_home_that_sends_no_tree_head_is_banned_only_briefly() -> None:
-    async def ask(node, *_):
-        raise PeerError(node, "connection closed by peer")
-
-    ban_list, links = BanList(), SimpleNamespace(on=lambda *_: None, ask=ask)
+    ban_list = BanList()
+    links = FakeLinks(response=PeerError("ann", "connection closed by peer"))
     await SumdbPeers(links, None, ban_list, None, SimpleNamespace(database="sum.example.org")).compare_heads(
         "ann", None
     )

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -26,8 +24,8 @@ from p2pmods.protocol.directory.bans import MAX_BANS, SHORT_BAN_DURATION
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
-from tests.mesh.fakes import FakeCall
-from tests.mesh.world import KEYS, Echo, ask, endpoint_of, world
+from tests.mesh.fakes import FakeLinks
+from tests.mesh.link_pools import KEYS, Echo, ask, endpoint_of, open_link_pools
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -37,7 +35,7 @@ if TYPE_CHECKING:
     from trio.testing import MockClock
 
     from p2pmods.mesh.links.pool import Links
-    from tests.mesh.world import World
+    from tests.mesh.link_pools import LinkPools
 
 ANN, BOB, EVE, DAN = (node_id(key) for key in KEYS[:4])
 ENDPOINT = Endpoint("10.9.0.5", 7000)
@@ -63,11 +61,11 @@ def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *e
     return introductions
 
 
-async def start_three(w: World, *, is_reachable: bool = True) -> tuple[Links, Links, Links]:
+async def start_three(pools: LinkPools, *, is_reachable: bool = True) -> tuple[Links, Links, Links]:
     """Start Ann, Dan and Bob. Dan is a director, and Bob, whose address is unknown, has dialed him."""
-    ann = await w.start(key=KEYS[0])
-    dan = await w.start(key=KEYS[3])
-    bob = await w.start(key=KEYS[1], is_known=False)
+    ann = await pools.start(key=KEYS[0])
+    dan = await pools.start(key=KEYS[3])
+    bob = await pools.start(key=KEYS[1], is_known=False)
     endpoint = endpoint_of(ann) if is_reachable else Endpoint("127.0.0.1", 1)
     introduce_with(ann, KEYS[0], {dan.node_id}, endpoint)
     introduce_with(dan, KEYS[3], {dan.node_id}, endpoint_of(dan))
@@ -77,8 +75,8 @@ async def start_three(w: World, *, is_reachable: bool = True) -> tuple[Links, Li
 
 
 async def test_undialable_node_dials_the_requester(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, _, bob = await start_three(w)
+    async with open_link_pools(tmp_path) as pools:
+        ann, _, bob = await start_three(pools)
         assert await ask(ann, bob) == Echo("hello")
         assert [(peer.node_id, peer.is_dialer) for peer in bob.statistics().peers if peer.node_id == ANN] == [
             (ANN, True)
@@ -86,36 +84,36 @@ async def test_undialable_node_dials_the_requester(tmp_path: Path) -> None:
 
 
 async def test_unlinked_director_is_dialed(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, dan, bob = await start_three(w)
+    async with open_link_pools(tmp_path) as pools:
+        ann, dan, bob = await start_three(pools)
         assert dan.node_id not in ann.linked()
         assert await ask(ann, bob) == Echo("hello")
         assert dan.node_id in ann.linked()
 
 
 async def test_unresponsive_address_delays_only_briefly(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, _, bob = await start_three(w)
+    async with open_link_pools(tmp_path) as pools:
+        ann, _, bob = await start_three(pools)
         unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts connections but never responds
-        w.endpoints[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
+        pools.endpoints[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
         with trio.fail_after(3):
             assert await ask(ann, bob) == Echo("hello")
         await unresponsive[0].aclose()
 
 
 async def test_mutually_unreachable_nodes_fail_fast(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, _, bob = await start_three(w, is_reachable=False)
+    async with open_link_pools(tmp_path) as pools:
+        ann, _, bob = await start_three(pools, is_reachable=False)
         unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        w.endpoints[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
+        pools.endpoints[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
         with trio.fail_after(ann.limits.handshake_timeout - 1), pytest.raises(PeerNotReached):
             await ask(ann, bob)
         await unresponsive[0].aclose()
 
 
 async def test_node_unknown_to_all_directors_is_not_found(tmp_path: Path) -> None:
-    async with world(tmp_path) as w:
-        ann, dan, bob = await start_three(w)
+    async with open_link_pools(tmp_path) as pools:
+        ann, dan, bob = await start_three(pools)
         bob.reset("it went away")
         await wait_until(lambda: bob.node_id not in dan.linked())
         with pytest.raises(PeerError):
@@ -125,50 +123,11 @@ async def test_node_unknown_to_all_directors_is_not_found(tmp_path: Path) -> Non
 # As the requester
 
 
-@dataclass
-class FakeLinks:
-    """Ann's fake links. `outcomes` has each director's response, or None if it does not respond."""
-
-    node_id: str = ANN
-    outcomes: dict[str, Any] = field(default_factory=dict)
-    linked_nodes: set[str] = field(default_factory=set)  # the nodes that have a link
-    endpoints: dict[str, list[Endpoint]] = field(default_factory=dict)
-    handlers: dict[type, Any] = field(default_factory=dict)
-    requests: list[tuple[str, object]] = field(default_factory=list)
-    dialed: list[tuple[Endpoint, str]] = field(default_factory=list)
-    is_reachable: bool = True
-
-    def on(self, kind: type, handler: object) -> None:
-        self.handlers[kind] = handler
-
-    def linked(self) -> frozenset[str]:
-        return frozenset(self.linked_nodes)
-
-    def addresses(self, node: str) -> list[Endpoint]:
-        return self.endpoints.get(node, [])
-
-    async def dial_untrusted(self, endpoint: Endpoint, *, expect: str, deadline: float) -> str:
-        await trio.lowlevel.checkpoint()
-        self.dialed.append((endpoint, expect))
-        if not self.is_reachable:
-            raise PeerError(expect, "nobody there")
-        return expect
-
-    async def request(self, node: str, message: object, *, deadline: float) -> Any:
-        await trio.lowlevel.checkpoint()
-        self.requests.append((node, message))
-        outcome = self.outcomes.get(node)
-        if outcome is None:
-            raise PeerError(node, "does not answer")
-        response = Introduced(outcome) if isinstance(outcome, int) else outcome
-        return SimpleNamespace(message=response, discard=trio.lowlevel.checkpoint)
-
-
-class Case:
+class IntroductionsHarness:
     """Ann's `Introductions` with fake links. Every key in KEYS belongs to a director."""
 
     def __init__(self) -> None:
-        self.links = FakeLinks()
+        self.links = FakeLinks(ANN)
         self.directors = {node_id(key) for key in KEYS}
         self.record = signed_record(KEYS[0], ENDPOINT)
         self.bans = PeerBans("", self.links.linked)
@@ -183,39 +142,37 @@ class Case:
     def link_directors(self, node: str = BOB) -> tuple[str, ...]:
         """Return the directors that Ann would ask about `node`, and mark them as linked."""
         found = homes(node.encode(), self.directors - {ANN, node}, MAX_DIRECTORS_TRIED)
-        self.links.linked_nodes |= set(found)
+        self.links.link(*found)
         return found
 
     async def ask(self) -> None:
         await self.introductions.ask(BOB)
 
     async def receive(self, message: object, *, peer: str = BOB, host: str = ENDPOINT.host) -> Any:
-        call = FakeCall(peer, message, host)
-        await self.links.handlers[type(message)](call)
-        return call.answer
+        return (await self.links.receive(peer, message, host)).answer
 
 
 @pytest.fixture
-async def case() -> Case:
-    return Case()
+async def case() -> IntroductionsHarness:
+    return IntroductionsHarness()
 
 
-async def test_directors_are_asked_in_rendezvous_order(case: Case) -> None:
+async def test_directors_are_asked_in_rendezvous_order(case: IntroductionsHarness) -> None:
     first, second, *_ = case.link_directors()
-    case.links.outcomes = {first: NOT_CONNECTED, second: LINKED}
+    case.links.responses = {first: Introduced(NOT_CONNECTED), second: Introduced(LINKED)}
     await case.ask()
     request = Introduce(BOB, case.record)
     assert case.links.requests == [(first, request), (second, request)]
 
 
-async def test_failing_directors_are_skipped(case: Case) -> None:
+async def test_failing_directors_are_skipped(case: IntroductionsHarness) -> None:
     _, second, third, *_ = case.link_directors()
-    case.links.outcomes = {second: Introduce(BOB, b""), third: LINKED}
+    case.links.responses = {second: Introduce(BOB, b""), third: Introduced(LINKED)}
     await case.ask()
     assert len(case.links.requests) == 3
 
 
-async def test_at_most_six_directors_are_asked(case: Case) -> None:
+async def test_at_most_six_directors_are_asked(case: IntroductionsHarness) -> None:
     case.directors |= {f"{number:052}" for number in range(20)}
     case.link_directors()
     with pytest.raises(PeerError):
@@ -223,22 +180,24 @@ async def test_at_most_six_directors_are_asked(case: Case) -> None:
     assert len(case.links.requests) == MAX_DIRECTORS_TRIED
 
 
-async def test_unlinked_director_is_dialed_by_address(case: Case) -> None:
+async def test_unlinked_director_is_dialed_by_address(case: IntroductionsHarness) -> None:
     first, *_ = case.link_directors()
-    case.links.linked_nodes.clear()
+    case.links.hosts.clear()
     case.links.endpoints[first] = [ENDPOINT]
-    case.links.outcomes[first] = LINKED
+    case.links.responses[first] = Introduced(LINKED)
     await case.ask()
     assert case.links.dialed == [(ENDPOINT, first)]
 
 
-async def test_neither_end_is_asked_as_director(case: Case) -> None:
+async def test_neither_end_is_asked_as_director(case: IntroductionsHarness) -> None:
     assert not {ANN, BOB} & set(case.introductions.directors_for(BOB))
 
 
-async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockClock, case: Case) -> None:
+async def test_failed_introduction_is_not_repeated_at_once(
+    autojump_clock: MockClock, case: IntroductionsHarness
+) -> None:
     first, *_ = case.link_directors()
-    case.links.outcomes[first] = UNREACHABLE
+    case.links.responses[first] = Introduced(UNREACHABLE)
     with pytest.raises(PeerNotReached):
         await case.ask()
     assert BOB in case.introductions.relay_only_nodes()
@@ -247,23 +206,23 @@ async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockC
     assert len(case.links.requests) == 1  # No other director is asked to retry.
     await trio.sleep(SHORT_BAN_DURATION + 1)
     assert BOB not in case.introductions.relay_only_nodes()
-    case.links.outcomes[first] = LINKED
+    case.links.responses[first] = Introduced(LINKED)
     await case.ask()
 
 
-async def test_network_change_forgets_failed_introductions(case: Case) -> None:
+async def test_network_change_forgets_failed_introductions(case: IntroductionsHarness) -> None:
     first, *_ = case.link_directors()
-    case.links.outcomes[first] = UNREACHABLE
+    case.links.responses[first] = Introduced(UNREACHABLE)
     with pytest.raises(PeerNotReached):
         await case.ask()
     case.bans.unban_all()
-    case.links.outcomes[first] = LINKED
+    case.links.responses[first] = Introduced(LINKED)
     await case.ask()
 
 
-async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: Case) -> None:
+async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: IntroductionsHarness) -> None:
     for node in case.link_directors():
-        case.links.outcomes[node] = NOT_CONNECTED
+        case.links.responses[node] = Introduced(NOT_CONNECTED)
     with pytest.raises(PeerError):
         await case.ask()
     count = len(case.links.requests)
@@ -273,7 +232,7 @@ async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: Cas
     assert len(case.links.requests) == 2 * count
 
 
-async def test_remembered_failures_are_limited(case: Case) -> None:
+async def test_remembered_failures_are_limited(case: IntroductionsHarness) -> None:
     case.directors = set()
     for number in range(MAX_BANS + 10):
         with pytest.raises(PeerError):
@@ -284,27 +243,28 @@ async def test_remembered_failures_are_limited(case: Case) -> None:
 # As a director
 
 
-async def test_director_forwards_over_an_existing_link(case: Case) -> None:
-    case.links.linked_nodes, case.links.outcomes = {EVE}, {EVE: LINKED}
+async def test_director_forwards_over_an_existing_link(case: IntroductionsHarness) -> None:
+    case.links.link(EVE)
+    case.links.responses = {EVE: Introduced(LINKED)}
     record = signed_record(KEYS[1], ENDPOINT)
     assert await case.receive(Introduce(EVE, record)) == Introduced(LINKED)
     assert case.links.requests == [(EVE, DialFor(record, (ENDPOINT,)))]
 
 
 @pytest.mark.parametrize("node", [EVE, BOB, ANN])
-async def test_director_makes_no_link_to_forward(case: Case, node: str) -> None:
-    case.links.linked_nodes = {BOB, DAN}
+async def test_director_makes_no_link_to_forward(case: IntroductionsHarness, node: str) -> None:
+    case.links.link(BOB, DAN)
     assert await case.receive(Introduce(node, signed_record(KEYS[1], ENDPOINT))) == Introduced(NOT_CONNECTED)
     assert case.links.requests == []
 
 
-async def test_unresponsive_target_is_reported_as_not_connected(case: Case) -> None:
-    case.links.linked_nodes = {EVE}
+async def test_unresponsive_target_is_reported_as_not_connected(case: IntroductionsHarness) -> None:
+    case.links.link(EVE)
     assert await case.receive(Introduce(EVE, signed_record(KEYS[1], ENDPOINT))) == Introduced(NOT_CONNECTED)
 
 
-async def test_record_must_be_the_requesters_own(case: Case) -> None:
-    case.links.linked_nodes = {EVE}
+async def test_record_must_be_the_requesters_own(case: IntroductionsHarness) -> None:
+    case.links.link(EVE)
     assert await case.receive(Introduce(EVE, signed_record(KEYS[3], ENDPOINT))) == REFUSED
     forged = signed_record(KEYS[1], ENDPOINT)
     assert await case.receive(Introduce(EVE, forged[:-1] + bytes([forged[-1] ^ 1]))) == REFUSED
@@ -312,15 +272,17 @@ async def test_record_must_be_the_requesters_own(case: Case) -> None:
     assert case.links.requests == []
 
 
-async def test_public_address_must_match_the_link(case: Case) -> None:
-    case.links.linked_nodes, case.links.outcomes = {EVE}, {EVE: LINKED}
+async def test_public_address_must_match_the_link(case: IntroductionsHarness) -> None:
+    case.links.link(EVE)
+    case.links.responses = {EVE: Introduced(LINKED)}
     third_parties = [Endpoint("198.41.0.4", 443), Endpoint("127.0.0.1", 22), Endpoint("2001:500:200::b", 443)]
     assert await case.receive(Introduce(EVE, signed_record(KEYS[1], *third_parties))) == Introduced(UNREACHABLE)
     assert case.links.requests == []
 
 
-async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
-    case.links.linked_nodes, case.links.outcomes = {EVE}, {EVE: UNREACHABLE}
+async def test_peer_over_its_rate_limit_is_refused(case: IntroductionsHarness) -> None:
+    case.links.link(EVE)
+    case.links.responses = {EVE: Introduced(UNREACHABLE)}
     record = signed_record(KEYS[1], ENDPOINT)
     responses = [
         await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)
@@ -367,40 +329,42 @@ def test_rate_limiter_tracks_a_bounded_number_of_peers() -> None:
 # As the node that dials back
 
 
-async def dial_for(case: Case, *endpoints: Endpoint, peer: str = DAN, host: str = "10.9.0.9") -> Any:
+async def dial_for(case: IntroductionsHarness, *endpoints: Endpoint, peer: str = DAN, host: str = "10.9.0.9") -> Any:
     record = signed_record(KEYS[1], ENDPOINT, Endpoint("127.0.0.1", 7000))
     return await case.receive(DialFor(record, endpoints), peer=peer, host=host)
 
 
 @pytest.mark.parametrize(("is_reachable", "outcome"), [(True, LINKED), (False, UNREACHABLE)])
-async def test_node_dials_for_a_director_and_reports(case: Case, *, is_reachable: bool, outcome: int) -> None:
+async def test_node_dials_for_a_director_and_reports(
+    case: IntroductionsHarness, *, is_reachable: bool, outcome: int
+) -> None:
     case.links.is_reachable = is_reachable
     assert await dial_for(case, ENDPOINT) == Introduced(outcome)
     assert case.links.dialed == [(ENDPOINT, BOB)]  # The node at that address must be Bob.
 
 
-async def test_only_directors_can_request_a_dial_back(case: Case) -> None:
+async def test_only_directors_can_request_a_dial_back(case: IntroductionsHarness) -> None:
     case.directors.remove(DAN)
     assert await dial_for(case, ENDPOINT) == REFUSED
     assert case.links.dialed == []
 
 
-async def test_dialed_endpoint_must_be_in_the_record(case: Case) -> None:
+async def test_dialed_endpoint_must_be_in_the_record(case: IntroductionsHarness) -> None:
     assert await dial_for(case, Endpoint("10.9.0.66", 80), Endpoint(ENDPOINT.host, 22)) == REFUSED
     assert await dial_for(case) == REFUSED
     assert await dial_for(case, Endpoint("127.0.0.1", 7000)) == REFUSED  # That address is this machine.
     assert case.links.dialed == []
 
 
-async def test_local_director_may_request_a_loopback_address(case: Case) -> None:
+async def test_local_director_may_request_a_loopback_address(case: IntroductionsHarness) -> None:
     assert await dial_for(case, Endpoint("127.0.0.1", 7000), host="127.0.0.1") == Introduced(LINKED)
 
 
-async def test_malformed_record_is_not_dialed(case: Case) -> None:
+async def test_malformed_record_is_not_dialed(case: IntroductionsHarness) -> None:
     assert await case.receive(DialFor(b"\xc1", (ENDPOINT,)), peer=DAN) == REFUSED
 
 
-async def test_director_over_its_rate_limit_is_refused(case: Case, mock_clock: MockClock) -> None:
+async def test_director_over_its_rate_limit_is_refused(case: IntroductionsHarness, mock_clock: MockClock) -> None:
     assert mock_clock.rate == 0  # On a busy machine, real time would refill the rate limiter.
     responses = [await dial_for(case, ENDPOINT) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)]
     assert responses[-1] == REFUSED

@@ -16,9 +16,9 @@ from p2pmods.mesh.membership.machine_names import Identification, MachineNames
 from p2pmods.mesh.messages import Identify
 from p2pmods.protocol.roles import discovery_effort
 from p2pmods.protocol.wire.codec import decode, encode
+from tests.mesh.link_pools import open_link_pools
 from tests.mesh.samples import ANN, BOB, EVE
 from tests.mesh.test_private_swarms import join, wait_members
-from tests.mesh.world import world as links_world
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -126,12 +126,12 @@ async def test_unlinked_members_are_listed_and_identified(
 
 async def test_changed_host_name_is_sent_while_the_node_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "gethostname", lambda: "old.example.org")
-    async with links_world(tmp_path) as w, trio.open_nursery() as nursery:
-        ann, bob = await w.start(), await w.start()
+    async with open_link_pools(tmp_path) as pools, trio.open_nursery() as nursery:
+        ann, bob = await pools.start(), await pools.start()
         known = MachineNames(tmp_path, "")
         Identification(bob, known, lambda _here, _host: True)
         identification = Identification(ann, MachineNames(tmp_path, None), lambda _here, _host: True)
-        await ann.dial(w.endpoints[bob.node_id][0], deadline=trio.current_time() + 5)
+        await ann.dial(pools.endpoints[bob.node_id][0], deadline=trio.current_time() + 5)
         identification.identify_to(bob.node_id)
         nursery.start_soon(identification.run, 0.01)
         for name in ("old", "new"):

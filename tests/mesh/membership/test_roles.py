@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.mesh.links.limits import LinkLimits
+from p2pmods.base.errors import PeerRefused
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
@@ -47,8 +46,8 @@ from p2pmods.protocol.roles.messages import (
 )
 from p2pmods.protocol.wire.events import Code
 from simulations.virtual.directory_cluster import member
-from tests.mesh.fakes import FakeCall
-from tests.mesh.world import KEYS
+from tests.mesh.fakes import FakeLinks
+from tests.mesh.link_pools import KEYS
 
 if TYPE_CHECKING:
     from trio.testing import MockClock
@@ -61,56 +60,23 @@ def signed_record(key: Ed25519PrivateKey, flags: int = DIRECTOR, number: int = 1
     return sign_record(record, key)
 
 
-@dataclass
-class FakeLinks:
-    """Ann's fake links. `hosts` has the linked nodes' addresses, and `responses` their responses by request class."""
-
-    node_id: str = ANN
-    port: int = 7000
-    limits: LinkLimits = field(default_factory=LinkLimits)
-    hosts: dict[str, str] = field(default_factory=dict)
-    responses: dict[tuple[str, type], object] = field(default_factory=dict)
-    handlers: dict[type, Any] = field(default_factory=dict)
-    dialed: list[tuple[Endpoint, str | None]] = field(default_factory=list)
-    requests: list[tuple[str, object]] = field(default_factory=list)
-
-    def on(self, kind: type, handler: object) -> None:
-        self.handlers[kind] = handler
-
-    def linked(self) -> frozenset[str]:
-        return frozenset(self.hosts)
-
-    async def dial(self, endpoint: Endpoint, *, expect: str | None, deadline: float) -> str:
-        await trio.lowlevel.checkpoint()
-        self.dialed.append((endpoint, expect))
-        if endpoint.port == 1:
-            raise PeerError(expect or "", "connection refused")
-        return expect or ""
-
-    async def ask(self, node: str, message: object, seconds: float) -> Any:
-        await trio.lowlevel.checkpoint()
-        self.requests.append((node, message))
-        response = self.responses.get((node, type(message)))
-        if response is None and isinstance(message, ListDirectors) and (node, LegacyListDirectors) in self.responses:
-            raise PeerRefused(node, Code.UNKNOWN, "a number that is not known here")
-        if response is None:
-            raise PeerError(node, "does not answer")
-        if isinstance(response, trio.Event):
-            await response.wait()
-            response = DialBackReply(None)
-        return response
-
-
-class Case:
+class RolesHarness:
     """Ann's role machine and driver, with fake links."""
 
     def __init__(self) -> None:
-        self.links = FakeLinks()
+        self.links = FakeLinks(ANN, self._respond_by_default, trusts_addresses=True)
         self.learned: list[SignedRecord] = []
         self.membership = Membership(
             KEYS[0], bytes(32), Random(1), now=trio.current_time(), distrust_accusations=False
         )
         self.listen(7000)
+
+    async def _respond_by_default(self, node: str, message: object) -> PeerRefused | None:
+        """A node that responds to LegacyListDirectors is an older one, which does not know ListDirectors."""
+        await trio.lowlevel.checkpoint()
+        if isinstance(message, ListDirectors) and (node, LegacyListDirectors) in self.links.responses:
+            return PeerRefused(node, Code.UNKNOWN, "a number that is not known here")
+        return None
 
     def listen(self, port: int) -> None:
         self.machine = Roles(ANN, port, self.membership, Random(1), self.links.linked, self.learned.append)
@@ -119,7 +85,7 @@ class Case:
 
     def link(self, *nodes: str) -> None:
         for node in nodes:
-            self.links.hosts[node] = "10.9.0.2"
+            self.links.link(node)
             self.machine.on_connected(node, now=trio.current_time())
         self.roles.wake()
 
@@ -132,18 +98,16 @@ class Case:
         assert self.machine.is_director
 
     async def ask(self, message: object, peer: str = BOB, host: str = "10.9.0.2") -> object:
-        call = FakeCall(peer, message, host)
-        await self.links.handlers[type(message)](call)
-        return call.answer
+        return (await self.links.receive(peer, message, host)).answer
 
 
 @pytest.fixture
-async def case() -> Case:
-    return Case()
+async def case() -> RolesHarness:
+    return RolesHarness()
 
 
 @pytest.mark.parametrize("host", ["10.9.0.2", "fd00::2"])
-async def test_dial_back_goes_to_the_observed_address(case: Case, host: str) -> None:
+async def test_dial_back_goes_to_the_observed_address(case: RolesHarness, host: str) -> None:
     """The dial-back opens a new connection, and one of two links between the same nodes is always closed."""
     endpoint = Endpoint(host, 7001)
     assert await case.ask(DialBack(7001), host=host) == DialBackReply(endpoint)
@@ -151,11 +115,12 @@ async def test_dial_back_goes_to_the_observed_address(case: Case, host: str) -> 
 
 
 @pytest.mark.parametrize(("host", "port"), [("10.9.0.2", 1), ("fe80::2", 7001), ("nonsense", 7001)])
-async def test_failed_dial_back_is_reported(case: Case, host: str, port: int) -> None:
+async def test_failed_dial_back_is_reported(case: RolesHarness, host: str, port: int) -> None:
+    case.links.is_reachable = port != 1
     assert await case.ask(DialBack(port), host=host) == DialBackReply(None)
 
 
-async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: Case) -> None:
+async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: RolesHarness) -> None:
     records = [signed_record(key) for key in KEYS[1:]]
     await case.become_director(*records)
     response = await case.ask(LegacyListDirectors(signed_record(KEYS[1], 0).raw))
@@ -164,30 +129,30 @@ async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: M
     assert set(response.records[1:]) == {record.raw for record in records}
 
 
-async def test_requesters_record_is_learned(case: Case) -> None:
+async def test_requesters_record_is_learned(case: RolesHarness) -> None:
     own = signed_record(KEYS[1], 0)
     await case.ask(LegacyListDirectors(own.raw))
     assert case.learned == [own]
 
 
-async def test_record_of_a_third_node_is_not_learned(case: Case) -> None:
+async def test_record_of_a_third_node_is_not_learned(case: RolesHarness) -> None:
     assert isinstance(await case.ask(LegacyListDirectors(signed_record(KEYS[2]).raw)), Directors)
     assert case.learned == []
 
 
 @pytest.mark.parametrize("raw", [b"", b"\xc1", b"x" * 600])
-async def test_malformed_record_is_refused(case: Case, raw: bytes) -> None:
+async def test_malformed_record_is_refused(case: RolesHarness, raw: bytes) -> None:
     assert await case.ask(LegacyListDirectors(raw)) == 64
     assert await case.ask(ListDirectors(raw, b"", b"")) == 64
     assert case.learned == []
 
 
-async def run(case: Case) -> None:
+async def run(case: RolesHarness) -> None:
     with trio.move_on_after(0.5):
         await case.roles.run()
 
 
-async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, case: Case) -> None:
+async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, case: RolesHarness) -> None:
     case.link(BOB, EVE)
     endpoint = Endpoint("10.9.0.1", 7000)
     respond_with_empty_lists(case, BOB, EVE)
@@ -200,7 +165,7 @@ async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, 
 
 @pytest.mark.parametrize("response", [DialBackReply(None), DialBackReply(Endpoint("10.9.0.66", 80)), Directors(())])
 async def test_other_responses_do_not_make_a_director(
-    autojump_clock: MockClock, case: Case, response: object
+    autojump_clock: MockClock, case: RolesHarness, response: object
 ) -> None:
     case.link(BOB)
     respond_with_empty_lists(case, BOB)
@@ -209,7 +174,7 @@ async def test_other_responses_do_not_make_a_director(
     assert not case.machine.is_director
 
 
-async def test_node_without_listener_requests_no_dial_back(autojump_clock: MockClock, case: Case) -> None:
+async def test_node_without_listener_requests_no_dial_back(autojump_clock: MockClock, case: RolesHarness) -> None:
     case.listen(0)
     case.link(BOB)
     respond_with_empty_lists(case, BOB)
@@ -217,7 +182,7 @@ async def test_node_without_listener_requests_no_dial_back(autojump_clock: MockC
     assert not [message for _, message in case.links.requests if isinstance(message, DialBack)]
 
 
-async def test_only_signed_director_records_are_learned(autojump_clock: MockClock, case: Case) -> None:
+async def test_only_signed_director_records_are_learned(autojump_clock: MockClock, case: RolesHarness) -> None:
     good, leaf = signed_record(KEYS[3]), signed_record(KEYS[4], 0)
     forged = good.raw[:-1] + bytes([good.raw[-1] ^ 1])
     case.link(BOB)
@@ -226,23 +191,30 @@ async def test_only_signed_director_records_are_learned(autojump_clock: MockCloc
     assert case.learned == [good]
 
 
-async def test_wrong_response_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
+async def test_wrong_response_type_is_ignored(autojump_clock: MockClock, case: RolesHarness) -> None:
     case.link(BOB)
     case.links.responses[BOB, LegacyListDirectors] = DialBackReply(None)
     await run(case)
     assert case.learned == []
 
 
-def list_requests(case: Case) -> int:
+def list_requests(case: RolesHarness) -> int:
     return sum(isinstance(message, ListDirectors) for _, message in case.links.requests)
 
 
-def respond_with_empty_lists(case: Case, *nodes: str) -> None:
+async def fail_after(event: trio.Event, _node: str, _request: DialBack) -> DialBackReply:
+    await event.wait()
+    return DialBackReply(None)
+
+
+def respond_with_empty_lists(case: RolesHarness, *nodes: str) -> None:
     for node in nodes:
         case.links.responses[node, ListDirectors] = ListDirectorsReply(b"", ())
 
 
-async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_clock: MockClock, case: Case) -> None:
+async def test_leaf_refreshes_from_three_nodes_less_and_less_often(
+    autojump_clock: MockClock, case: RolesHarness
+) -> None:
     nodes = [node_id(key) for key in KEYS[1:7]]
     respond_with_empty_lists(case, *nodes)
     case.link(*nodes)
@@ -259,7 +231,7 @@ async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_cloc
         nursery.cancel_scope.cancel()
 
 
-async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock, case: Case) -> None:
+async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock, case: RolesHarness) -> None:
     case.link(BOB)
     respond_with_empty_lists(case, BOB)
     async with trio.open_nursery() as nursery:
@@ -272,10 +244,12 @@ async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock
         nursery.cancel_scope.cancel()
 
 
-async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock, case: Case) -> None:
+async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock, case: RolesHarness) -> None:
     case.link(BOB, EVE)
     respond_with_empty_lists(case, BOB, EVE)
-    lost = case.links.responses[BOB, DialBack] = case.links.responses[EVE, DialBack] = trio.Event()
+    lost = trio.Event()
+
+    case.links.responses[BOB, DialBack] = case.links.responses[EVE, DialBack] = partial(fail_after, lost)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
@@ -290,7 +264,7 @@ async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock,
         nursery.cancel_scope.cancel()
 
 
-async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Case) -> None:
+async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: RolesHarness) -> None:
     records = {node_id(key): signed_record(key) for key in KEYS[1:]}
     preferred = homes(ANN.encode(), records, 4)
     for node in preferred[1:]:  # The first one is unreachable.
@@ -301,7 +275,7 @@ async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Ca
 
 
 async def test_director_pins_no_links_and_becomes_a_leaf_after_a_network_change(
-    autojump_clock: MockClock, case: Case
+    autojump_clock: MockClock, case: RolesHarness
 ) -> None:
     await case.become_director(signed_record(KEYS[1]))
     assert set(case.machine.required_links) == set()
@@ -311,13 +285,13 @@ async def test_director_pins_no_links_and_becomes_a_leaf_after_a_network_change(
 
 
 async def test_candidate_opens_no_link_for_a_list_until_its_dial_back_fails(
-    autojump_clock: MockClock, case: Case
+    autojump_clock: MockClock, case: RolesHarness
 ) -> None:
     records = {node_id(key): signed_record(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
     preferred, failing = homes(ANN.encode(), records, 6), trio.Event()
     for node in preferred:
         case.links.responses[node, LegacyListDirectors] = Directors(tuple(record.raw for record in records.values()))
-        case.links.responses[node, DialBack] = failing
+        case.links.responses[node, DialBack] = partial(fail_after, failing)
     case.link(*preferred[3:])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
@@ -329,7 +303,7 @@ async def test_candidate_opens_no_link_for_a_list_until_its_dial_back_fails(
         nursery.cancel_scope.cancel()
 
 
-async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: Case) -> None:
+async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: RolesHarness) -> None:
     peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * MAX_CONCURRENT_ASKS)}
     case.link(*peers)
     asked: set[str] = set()
@@ -343,7 +317,7 @@ async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: Cas
     assert asked == peers
 
 
-async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClock, case: Case) -> None:
+async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClock, case: RolesHarness) -> None:
     case.links.responses[BOB, LegacyListDirectors] = Directors(
         (signed_record(KEYS[1]).raw, signed_record(KEYS[0]).raw)
     )
@@ -357,7 +331,7 @@ async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClo
 
 
 async def test_leaf_does_not_forward_directors_learned_from_another_leaf(
-    autojump_clock: MockClock, case: Case
+    autojump_clock: MockClock, case: RolesHarness
 ) -> None:
     case.links.responses[BOB, LegacyListDirectors] = Directors((signed_record(KEYS[3]).raw,))
     case.link(BOB)
@@ -366,7 +340,7 @@ async def test_leaf_does_not_forward_directors_learned_from_another_leaf(
     assert await case.ask(LegacyListDirectors(signed_record(KEYS[1], 0).raw)) == Directors(())
 
 
-async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clock, case: Case) -> None:
+async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clock, case: RolesHarness) -> None:
     with trio.move_on_after(LONG_UP_AFTER + 1):
         await case.roles.run()
     assert case.machine.record.record.flags & LONG_UP
@@ -375,7 +349,9 @@ async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clo
 
 
 @pytest.mark.parametrize(("after", "stays"), [(0, False), (PROBATION_DURATION, True)])
-async def test_only_a_new_director_steps_down_when_all_seats_are_taken(autojump_clock, case: Case, after, stays):
+async def test_only_a_new_director_steps_down_when_all_seats_are_taken(
+    autojump_clock, case: RolesHarness, after, stays
+):
     case.membership.seats = Seats(target=2)
     case.listen(7000)
     await case.become_director(signed_record(KEYS[1]))
@@ -387,7 +363,7 @@ async def test_only_a_new_director_steps_down_when_all_seats_are_taken(autojump_
     assert case.machine.is_director is stays
 
 
-async def test_leaf_can_lose_its_director_after_meeting_very_many_nodes(autojump_clock, case: Case) -> None:
+async def test_leaf_can_lose_its_director_after_meeting_very_many_nodes(autojump_clock, case: RolesHarness) -> None:
     respond_with_empty_lists(case, BOB)
     case.link(BOB)
     await run(case)

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import math
 import socket
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.base.errors import PeerError
 from p2pmods.mesh.membership.swim_driver import NOT_A_DIRECTOR, SwimDriver
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.actions import AskByLink, Datagram, DialEndpoint, Died, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, News, Ping, TableDigests
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.datagram_encryption import MAX_DATAGRAM
+from tests.mesh.fakes import FakeLinks, FakeMembership
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -32,81 +30,14 @@ MISSING = Missing((), ())
 ENDPOINT = Endpoint("10.9.0.2", 7000)
 
 
-class Machine:
-    """A fake membership machine. It returns `pending_actions`, and records the driver's calls in `calls`."""
+class SwimHarness:
+    """A SWIM driver with a fake machine, and fake links that lead to Bob."""
 
-    def __init__(self) -> None:
-        self.calls: list[Any] = []
-        self.pending_actions: list[Any] = []
-        self.pending_events: list[Any] = []
-        self.datagrams: list[Datagram] = []
-        self.answer: Any = None
-        self.timer = math.inf
-
-    def next_timer(self) -> float:
-        return self.timer
-
-    def events(self) -> list[Any]:
-        pending_events, self.pending_events = self.pending_events, []
-        return pending_events
-
-    def actions(self) -> list[Any]:
-        pending_actions, self.pending_actions = self.pending_actions, []
-        return pending_actions
-
-    def datagrams_to_send(self, *, now: float) -> list[Datagram]:
-        sent, self.datagrams = self.datagrams, []
-        return sent
-
-    def handle_timer(self, *, now: float) -> None:
-        self.timer = math.inf
-
-    def receive_request(self, peer: str, message: object, *, now: float) -> object:
-        self.calls.append(("receive_request", peer, message))
-        return self.answer
-
-    def __getattr__(self, name: str) -> Any:
-        def record_call(*args: object, now: float, **more: object) -> None:
-            self.calls.append((name, *args))
-
-        return record_call
-
-
-class Links:
-    """Fake links. `response` is what every node returns for a request, or the error that it raises."""
-
-    def __init__(self) -> None:
-        self.handlers: dict[type, Any] = {}
-        self.response: object = PeerError("bob", "does not answer")
-        self.notices: list[tuple[str, object]] = []
-        self.limits = SimpleNamespace(dial_timeout=1.0)
-
-    def on(self, kind: type, handler: object) -> None:
-        self.handlers[kind] = handler
-
-    def linked(self) -> frozenset[str]:
-        return frozenset({"bob"})
-
-    async def ask(self, node: str, message: object, seconds: float) -> Any:
-        await trio.lowlevel.checkpoint()
-        if isinstance(self.response, Exception):
-            raise self.response
-        return self.response
-
-    async def notify(self, node: str, message: object) -> None:
-        await trio.lowlevel.checkpoint()
-        self.notices.append((node, message))
-
-    async def dial_untrusted(self, endpoint: Endpoint, *, deadline: float) -> str:
-        await trio.lowlevel.checkpoint()
-        if isinstance(self.response, Exception):
-            raise self.response
-        return "bob"
-
-
-class Case:
     def __init__(self, *sockets: socket.socket) -> None:
-        self.machine, self.links, self.events = Machine(), Links(), []  # type: ignore[var-annotated]
+        self.machine = FakeMembership()
+        self.links = FakeLinks(endpoints={"bob": [ENDPOINT]})
+        self.links.link("bob")
+        self.events: list[object] = []
         self.members = SwimDriver(self.machine, self.links, sockets, self.events.extend)  # type: ignore[arg-type]
 
     async def act(self, action: object) -> list[Any]:
@@ -119,13 +50,13 @@ class Case:
 
 
 @pytest.fixture
-async def case(nursery: trio.Nursery) -> Case:
-    case = Case()
+async def case(nursery: trio.Nursery) -> SwimHarness:
+    case = SwimHarness()
     await nursery.start(case.members.run)
     return case
 
 
-async def test_probe_over_a_link_succeeds_or_fails(case: Case) -> None:
+async def test_probe_over_a_link_succeeds_or_fails(case: SwimHarness) -> None:
     assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_failed", "bob")]
     case.links.response = CONTENTS
     assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_failed", "bob")]
@@ -133,7 +64,7 @@ async def test_probe_over_a_link_succeeds_or_fails(case: Case) -> None:
     assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_succeeded", "bob", ACK)]
 
 
-async def test_request_over_a_link_succeeds_or_fails(case: Case) -> None:
+async def test_request_over_a_link_succeeds_or_fails(case: SwimHarness) -> None:
     assert await case.act(AskByLink("bob", DIGESTS)) == [("link_failed", "bob")]
     case.links.response = ACK
     assert await case.act(AskByLink("bob", DIGESTS)) == [("link_failed", "bob")]
@@ -141,50 +72,34 @@ async def test_request_over_a_link_succeeds_or_fails(case: Case) -> None:
     assert await case.act(AskByLink("bob", DIGESTS)) == [("link_answered", "bob", CONTENTS)]
 
 
-async def test_new_link_is_reported_to_the_machine(case: Case) -> None:
+async def test_new_link_is_reported_to_the_machine(case: SwimHarness) -> None:
+    case.links.is_reachable = False
     assert await case.act(DialEndpoint(ENDPOINT)) == []
-    case.links.response = ACK
+    case.links.is_reachable = True
     assert await case.act(DialEndpoint(ENDPOINT)) == [("on_connected", "bob")]
 
 
-async def test_notice_is_sent_over_a_link(case: Case) -> None:
+async def test_notice_is_sent_over_a_link(case: SwimHarness) -> None:
     await case.act(TellByLink("bob", MISSING))
     assert case.links.notices == [("bob", MISSING)]
 
 
-async def test_events_are_reported(case: Case) -> None:
+async def test_events_are_reported(case: SwimHarness) -> None:
     case.machine.pending_events = [Died("bob")]
     case.members.wake()
     assert case.events == [Died("bob")]
 
 
-class Call:
-    def __init__(self, message: object) -> None:
-        self.peer, self.message = "bob", message
-        self.answer: Any = None
-
-    async def reply(self, message: object) -> None:
-        await trio.lowlevel.checkpoint()
-        self.answer = message
-
-    async def refuse(self, code: int, text: str) -> None:
-        await trio.lowlevel.checkpoint()
-        self.answer = code
-
-
 @pytest.mark.parametrize("message", [PING, DIGESTS])
-async def test_machine_answers_requests_over_links(case: Case, message: object) -> None:
-    call = Call(message)
-    await case.links.handlers[type(message)](call)
-    assert call.answer == NOT_A_DIRECTOR
+async def test_machine_answers_requests_over_links(case: SwimHarness, message: object) -> None:
+    assert (await case.links.receive("bob", message)).answer == NOT_A_DIRECTOR
     case.machine.answer = ACK
-    await case.links.handlers[type(message)](call)
-    assert call.answer == ACK
+    assert (await case.links.receive("bob", message)).answer == ACK
     assert case.machine.calls[-1] == ("receive_request", "bob", message)
 
 
-async def test_notice_over_a_link_reaches_the_machine(case: Case) -> None:
-    await case.links.handlers[Missing](Call(MISSING))
+async def test_notice_over_a_link_reaches_the_machine(case: SwimHarness) -> None:
+    await case.links.receive("bob", MISSING)
     assert case.machine.calls == [("receive_notice", "bob", MISSING)]
 
 
@@ -192,7 +107,7 @@ async def test_notice_over_a_link_reaches_the_machine(case: Case) -> None:
 
 
 @pytest.fixture
-async def pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
+async def udp_pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
     """Yield the node's socket, which the driver closes, and another node's socket."""
     sockets = []
     for _ in range(2):
@@ -206,9 +121,9 @@ async def pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
 
 
 @pytest.mark.posix("a long datagram is cut, not dropped")
-async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket.socket]) -> None:
-    mine, other = pair
-    case = Case(mine)
+async def test_datagrams_are_received_and_sent(udp_pair: tuple[socket.socket, socket.socket]) -> None:
+    mine, other = udp_pair
+    case = SwimHarness(mine)
     async with trio.open_nursery() as nursery:
         await nursery.start(case.members.run)
         other.sendto(b"hello", mine.getsockname())
@@ -224,9 +139,9 @@ async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket
         nursery.cancel_scope.cancel()
 
 
-async def test_leaving_is_announced(pair: tuple[socket.socket, socket.socket]) -> None:
-    mine, other = pair
-    case = Case(mine)
+async def test_leaving_is_announced(udp_pair: tuple[socket.socket, socket.socket]) -> None:
+    mine, other = udp_pair
+    case = SwimHarness(mine)
     async with trio.open_nursery() as nursery:
         await nursery.start(case.members.run)
         case.machine.calls.clear()

@@ -119,16 +119,16 @@ async def test_catalogs_reach_members_that_are_nobodys_neighbor_and_have_none_of
 @pytest.mark.parametrize(
     "requests", [(), (b"\xc1",), (encode(Survey((), True)),), (encode(GetVersions("a.b/c")), encode(SurveyAck()))]
 )
-async def test_survey_of_other_messages_is_refused(scene, requests):
+async def test_survey_of_other_messages_is_refused(pair, requests):
     with pytest.raises(PeerRefused):
-        await scene.eve.ask(scene.ann, Survey(requests, True))
+        await pair.eve.ask(pair.ann, Survey(requests, True))
 
 
-async def test_public_swarm_has_no_surveys(scene):
-    scene.mesh.policy.is_public = True
+async def test_public_swarm_has_no_surveys(pair):
+    pair.mesh.policy.is_public = True
     with pytest.raises(PeerRefused):
-        await scene.eve.ask(scene.ann, Survey((encode(GetVersions(WIDGET.path)),), True))
-    assert [answer async for answer in scene.mesh._surveys.ask(WhichByHash(()))] == []
+        await pair.eve.ask(pair.ann, Survey((encode(GetVersions(WIDGET.path)),), True))
+    assert [answer async for answer in pair.mesh._surveys.ask(WhichByHash(()))] == []
 
 
 def answer(response, index=0):
@@ -147,7 +147,7 @@ def answer(response, index=0):
     ],
     ids=["no such request", "undecodable", "no response", "in another's name", "no answer", "garbage"],
 )
-async def test_endless_malformed_answers_yield_nothing(scene, monkeypatch, body):
+async def test_endless_malformed_answers_yield_nothing(pair, monkeypatch, body):
     async def respond(call):
         await call.reply_stream(SurveyAck())
         while True:
@@ -155,9 +155,9 @@ async def test_endless_malformed_answers_yield_nothing(scene, monkeypatch, body)
 
     monkeypatch.setattr(survey, "MAX_ANSWERS_SIZE", 1000)
     monkeypatch.setattr(survey, "SURVEY_TIMEOUT", 1000)
-    scene.eve.links.on(Survey, respond)
+    pair.eve.links.on(Survey, respond)
     senders = []
     with trio.fail_after(100):
-        await scene.mesh.manifests.ask(LIB, lambda node, _reply: bool(senders.append(node)))
+        await pair.mesh.manifests.ask(LIB, lambda node, _reply: bool(senders.append(node)))
     assert senders == []
-    assert await scene.mesh.version_lists.ask(LIB.path) == []
+    assert await pair.mesh.version_lists.ask(LIB.path) == []

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     import httpx
 
     from p2pmods.mesh.links.incoming_request import PeerRequest
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 
 def go_sum(world: World, module: ModuleVersion = WIDGET) -> str:
@@ -301,89 +301,89 @@ async def test_check_lists_the_peers_that_have_the_go_sum_hashes(world: World, c
     assert (await check(bob, genuine))["peer"] == []
 
 
-def by_hash(scene: Scene, module: ModuleVersion, kind: int = ZIP) -> GetByHash:
-    h1 = zip_h1(module, scene.world.zips[module]) if kind == ZIP else hash_go_mod(f"module {module.path}\n".encode())
+def by_hash(pair: HostilePair, module: ModuleVersion, kind: int = ZIP) -> GetByHash:
+    h1 = zip_h1(module, pair.world.zips[module]) if kind == ZIP else hash_go_mod(f"module {module.path}\n".encode())
     digest = h1_digest(h1)
     assert digest is not None
     return GetByHash(module.path, module.version, kind, digest)
 
 
-async def cache_unproven(scene: Scene, module: ModuleVersion) -> ModuleVersion:
-    scene.world.publish(module, recorded=False)
+async def cache_unproven(pair: HostilePair, module: ModuleVersion) -> ModuleVersion:
+    pair.world.publish(module, recorded=False)
     for kind in FileKind:
-        assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
+        assert (await pair.ann.get(FileKey(module, kind))).status_code == 200
     return module
 
 
 @pytest.mark.parametrize("kind", [MOD, ZIP])
-async def test_teammate_gets_only_the_file_with_the_requested_hash(scene: Scene, kind: int) -> None:
-    module = await cache_unproven(scene, WIDGET)
-    response = await scene.eve.ask(scene.ann, by_hash(scene, module, kind))
+async def test_teammate_gets_only_the_file_with_the_requested_hash(pair: HostilePair, kind: int) -> None:
+    module = await cache_unproven(pair, WIDGET)
+    response = await pair.eve.ask(pair.ann, by_hash(pair, module, kind))
     body = b"".join([piece async for piece in response])
-    assert body == (scene.world.zips[module] if kind == ZIP else f"module {module.path}\n".encode())
+    assert body == (pair.world.zips[module] if kind == ZIP else f"module {module.path}\n".encode())
     other = GetByHash(module.path, module.version, kind, bytes(32))
     with pytest.raises(PeerRefused) as refusal:
-        await scene.eve.ask(scene.ann, other)
+        await pair.eve.ask(pair.ann, other)
     assert refusal.value.code == NOT_HELD
 
 
-async def test_unverified_file_is_not_served_in_the_public_swarm(scene: Scene) -> None:
-    module = await cache_unproven(scene, WIDGET)
-    assert scene.ann.node.mesh is not None
-    scene.ann.node.mesh.policy.is_public = True
+async def test_unverified_file_is_not_served_in_the_public_swarm(pair: HostilePair) -> None:
+    module = await cache_unproven(pair, WIDGET)
+    assert pair.ann.node.mesh is not None
+    pair.ann.node.mesh.policy.is_public = True
     with trio.fail_after(20), pytest.raises(PeerRefused):
-        await scene.eve.ask(scene.ann, by_hash(scene, module))
+        await pair.eve.ask(pair.ann, by_hash(pair, module))
 
 
 @pytest.mark.limits(mesh=MeshLimits(slow_peer=SlowPeerLimits(max_stall=0.3)))
-async def test_neighbor_that_trickles_is_abandoned(scene: Scene) -> None:
+async def test_neighbor_that_trickles_is_abandoned(pair: HostilePair) -> None:
     async def drip(call: PeerRequest) -> None:
         await call.reply_stream(FileHead(None, None))
         while True:
             await call.send(b"P")
             await trio.sleep(0.01)
 
-    scene.world.publish(recorded=False)
-    scene.eve.links.on(GetByHash, drip)
-    wanted = by_hash(scene, WIDGET)
+    pair.world.publish(recorded=False)
+    pair.eve.links.on(GetByHash, drip)
+    wanted = by_hash(pair, WIDGET)
     with trio.fail_after(20), pytest.raises(PeerError, match="too slow"):
-        await scene.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
+        await pair.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
 
 
 @pytest.mark.limits(mesh=MeshLimits(download=DownloadLimits(by_hash_timeout=0.1)))
-async def test_unresponsive_neighbor_is_waited_for_only_once(scene: Scene) -> None:
-    scene.world.publish(recorded=False)
+async def test_unresponsive_neighbor_is_waited_for_only_once(pair: HostilePair) -> None:
+    pair.world.publish(recorded=False)
     for request in (GetByHash, FindFor):
-        scene.eve.links.on(request, scene.eve._recorded(request, never_responding))
-    wanted = by_hash(scene, WIDGET)
+        pair.eve.links.on(request, pair.eve._recorded(request, never_responding))
+    wanted = by_hash(pair, WIDGET)
     with trio.fail_after(20):
         for _ in range(2):
             with pytest.raises(PeerError):
-                await scene.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
-    assert scene.eve.count(GetByHash) == 1
+                await pair.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
+    assert pair.eve.count(GetByHash) == 1
 
 
-async def test_invalid_names_in_a_query_are_reported_as_missing(scene: Scene) -> None:
-    module = await cache_unproven(scene, WIDGET)
-    await scene.ann.status()  # Wait until everything is written.
-    known = by_hash(scene, module)
+async def test_invalid_names_in_a_query_are_reported_as_missing(pair: HostilePair) -> None:
+    module = await cache_unproven(pair, WIDGET)
+    await pair.ann.status()  # Wait until everything is written.
+    known = by_hash(pair, module)
     files = [evolve(known, path="../../etc"), known, evolve(known, version="master"), evolve(known, h1=bytes(32))]
-    assert (await scene.eve.ask(scene.ann, WhichByHash(tuple(files)))).message == Have(b"\2")
-    assert (await scene.eve.ask(scene.ann, WhichByHash(()))).message == Have(b"")
+    assert (await pair.eve.ask(pair.ann, WhichByHash(tuple(files)))).message == Have(b"\2")
+    assert (await pair.eve.ask(pair.ann, WhichByHash(()))).message == Have(b"")
 
 
 @pytest.mark.parametrize("answer", [Have(b"\xff" * 9), FileHead(None, None)], ids=["more than asked", "another"])
-async def test_malformed_response_yields_no_provider(scene: Scene, answer: object) -> None:
-    scene.world.publish(recorded=False)
-    wanted = by_hash(scene, WIDGET)
+async def test_malformed_response_yields_no_provider(pair: HostilePair, answer: object) -> None:
+    pair.world.publish(recorded=False)
+    wanted = by_hash(pair, WIDGET)
 
     async def respond(call: PeerRequest) -> None:
         await call.reply(answer)
 
-    scene.eve.links.on(WhichByHash, respond)
-    assert await scene.mesh.by_hash.locate([wanted]) == {}
+    pair.eve.links.on(WhichByHash, respond)
+    assert await pair.mesh.by_hash.locate([wanted]) == {}
     answer = Have(b"\1")
-    assert await scene.mesh.by_hash.locate([wanted]) == {wanted.key: [scene.eve.node_id]}
+    assert await pair.mesh.by_hash.locate([wanted]) == {wanted.key: [pair.eve.node_id]}
 
 
 def test_largest_query_fits_and_a_larger_one_is_rejected() -> None:

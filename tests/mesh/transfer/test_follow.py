@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
-
 import pytest
 import trio
 
@@ -11,44 +9,14 @@ from p2pmods.base.errors import MalformedData
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import Follow, FollowAck, Have, ZipName, pack_announcement
-
-if TYPE_CHECKING:
-    from p2pmods.mesh.links.pool import Links
+from tests.mesh.fakes import FakeLinks, FakeResponse
 
 WANTED = Follow(ZipName("example.com/m", "v1.0.0", None, bytes(16)), 0, b"")
 
 
-class FakeResponse:
-    """A response with the head `message` that returns all of `data` in one read. It also stands in for Links."""
-
-    def __init__(self, message: object, data: bytes) -> None:
-        self.message = message
-        self.data = data
-        self.is_discarded = False
-
-    def __aiter__(self) -> FakeResponse:
-        return self
-
-    async def __anext__(self) -> bytes:
-        await trio.lowlevel.checkpoint()
-        data, self.data = self.data, b""
-        if not data:
-            raise StopAsyncIteration
-        return data
-
-    async def discard(self) -> None:
-        await trio.lowlevel.checkpoint()
-        self.is_discarded = True
-
-    async def request(self, _node: str, _message: object, *, deadline: float) -> Any:
-        assert deadline < trio.current_time() + 1_000
-        await trio.lowlevel.checkpoint()
-        return self
-
-
-def announcing(count: int, message: object = FollowAck()) -> tuple[FakeResponse, Links]:
-    response = FakeResponse(message, count * pack_announcement(Have(b"\x01")))
-    return response, cast("Links", response)
+def announcing(count: int, message: object = FollowAck()) -> tuple[FakeResponse, FakeLinks]:
+    response = FakeResponse("eve", message, [count * pack_announcement(Have(b"\x01"))])
+    return response, FakeLinks(response=response)
 
 
 async def test_flood_of_updates_does_not_block_other_tasks() -> None:
@@ -68,6 +36,7 @@ async def test_flood_of_updates_does_not_block_other_tasks() -> None:
         await follow(links, "eve", WANTED, announcements.append, DownloadLimits())
     assert len(announcements) == 1_000
     assert longest_run < 10
+    assert links.deadlines[0] < trio.current_time() + 1_000
 
 
 async def test_malformed_update_ends_following() -> None:
@@ -78,7 +47,7 @@ async def test_malformed_update_ends_following() -> None:
 
     with pytest.raises(MalformedData):
         await follow(links, "eve", WANTED, reject, DownloadLimits())
-    assert response.is_discarded
+    assert response.discards
 
 
 async def test_wrong_response_type_ends_following() -> None:
@@ -86,7 +55,7 @@ async def test_wrong_response_type_ends_following() -> None:
     announcements: list[object] = []
     with pytest.raises(MalformedData):
         await follow(links, "eve", WANTED, announcements.append, DownloadLimits())
-    assert response.is_discarded
+    assert response.discards
     assert announcements == []
 
 
@@ -95,4 +64,4 @@ async def test_canceled_follow_discards_the_rest() -> None:
     with trio.CancelScope() as scope:
         await follow(links, "eve", WANTED, lambda _news: scope.cancel(), DownloadLimits())
     assert scope.cancelled_caught
-    assert response.is_discarded
+    assert response.discards

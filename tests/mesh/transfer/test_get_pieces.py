@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
@@ -14,39 +13,17 @@ from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, FollowAck, GetPieces, Pieces, ZipName
 from p2pmods.protocol.transfer.piece_picker import PieceRequest
-from tests.mesh.world import KEYS
+from tests.mesh.fakes import FakeLinks, FakeResponse
+from tests.mesh.link_pools import KEYS
 
 PROVIDER = node_id(KEYS[1])
 NAME = ZipName("example.org/acme/widget", "v1.0.0", bytes(32), None)
 ONE, TWO, THREE = (bytes([number]) * PIECE_SIZE for number in (1, 2, 3))
 
 
-@dataclass
-class FakeLinks:
-    """Fake links that answer one request with a body made of `slices`."""
-
-    slices: list[bytes]
-    message: object = Pieces()
-    requests: list[dict[str, Any]] = field(default_factory=list)
-    discarded: int = 0
-
-    async def request(self, node: str, message: Any, **named: Any) -> FakeLinks:
-        await trio.lowlevel.checkpoint()
-        self.requests.append({"node": node, "message": message, **named})
-        return self
-
-    def __aiter__(self) -> FakeLinks:
-        return self
-
-    async def __anext__(self) -> bytes:
-        await trio.lowlevel.checkpoint()
-        if not self.slices:
-            raise StopAsyncIteration
-        return self.slices.pop(0)
-
-    async def discard(self) -> None:
-        await trio.lowlevel.checkpoint()
-        self.discarded += 1
+def sending(chunks: list[bytes], message: object = Pieces()) -> FakeLinks:
+    """Return links that answer one request with a body made of `chunks`."""
+    return FakeLinks(response=FakeResponse(PROVIDER, message, chunks))
 
 
 async def get(links: FakeLinks, first: int = 4, count: int = 2, length: int | None = None) -> dict[int, bytes]:
@@ -66,22 +43,21 @@ async def get(links: FakeLinks, first: int = 4, count: int = 2, length: int | No
 async def test_body_is_split_at_piece_boundaries() -> None:
     body = ONE + TWO
     for size in (PIECE_SIZE - 1, PIECE_SIZE, PIECE_SIZE + 1, 2 * PIECE_SIZE):
-        links = FakeLinks([body[at : at + size] for at in range(0, len(body), size)])
+        links = sending([body[at : at + size] for at in range(0, len(body), size)])
         assert await get(links) == {4: ONE, 5: TWO}
-        assert links.discarded == 1
+        assert links.response.discards == 1
 
 
 async def test_request_has_a_deadline() -> None:
-    links = FakeLinks([ONE, TWO])
+    links = sending([ONE, TWO])
     before = trio.current_time()
     await get(links)
-    (request,) = links.requests
-    assert (request["node"], request["message"]) == (PROVIDER, GetPieces(NAME, 4, 2))
-    assert before + 7 <= request["deadline"] <= trio.current_time() + 7
+    assert links.requests == [(PROVIDER, GetPieces(NAME, 4, 2))]
+    assert before + 7 <= links.deadlines[0] <= trio.current_time() + 7
 
 
 async def test_last_piece_may_be_shorter() -> None:
-    assert await get(FakeLinks([ONE, b"end"]), length=5 * PIECE_SIZE + 3) == {4: ONE, 5: b"end"}
+    assert await get(sending([ONE, b"end"]), length=5 * PIECE_SIZE + 3) == {4: ONE, 5: b"end"}
 
 
 @pytest.mark.parametrize(
@@ -97,14 +73,14 @@ async def test_last_piece_may_be_shorter() -> None:
     ],
 )
 async def test_wrong_body_length_is_an_error(slices: list[bytes], length: int | None) -> None:
-    links = FakeLinks(list(slices))
+    links = sending(list(slices))
     with pytest.raises(PeerError, match="data than requested"):
         await get(links, length=length)
-    assert links.discarded == 1
+    assert links.response.discards == 1
 
 
 async def test_wrong_response_type_is_an_error() -> None:
-    links = FakeLinks([ONE, TWO], message=FollowAck())
+    links = sending([ONE, TWO], message=FollowAck())
     with pytest.raises(PeerError):
         await get(links)
-    assert links.discarded == 1
+    assert links.response.discards == 1

@@ -20,8 +20,8 @@ from p2pmods.protocol.transfer.messages import (
     MetadataHead,
 )
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
+from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.hostile_peer import digest, never_responding, open_eve, refusing, replying, sending, versions_at
-from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 
 def good_files(module: ModuleVersion) -> dict[str, bytes]:
@@ -111,39 +111,39 @@ BAD_ZIPS = [poisoned, ambiguous, doubled, bomb, oversized, unreadable, nonsense,
 
 @pytest.mark.parametrize("make", BAD_ZIPS, ids=lambda make: make.__name__)
 async def test_bad_zip_from_a_provider_is_rejected_and_the_provider_banned(
-    scene: Scene, make: Callable[[ModuleVersion], bytes]
+    pair: HostilePair, make: Callable[[ModuleVersion], bytes]
 ) -> None:
-    module, other = scene.next_version(), scene.next_version()
+    module, other = pair.next_version(), pair.next_version()
     bad = make(module)
-    scene.eve.pretend_to_have(bad, digest(bad))
-    scene.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
-    await scene.check_served_from_upstream(module)
-    assert scene.eve.count(GetFile) == 1
-    await scene.check_served_from_upstream(other)
-    assert scene.eve.count(GetFile) == 1  # Eve is banned, so she is not asked again.
+    pair.eve.pretend_to_have(bad, digest(bad))
+    pair.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
+    await pair.check_served_from_upstream(module)
+    assert pair.eve.count(GetFile) == 1
+    await pair.check_served_from_upstream(other)
+    assert pair.eve.count(GetFile) == 1  # Eve is banned, so she is not asked again.
 
 
-async def test_upstream_is_used_when_the_fetcher_offers_pieces_it_lacks(scene: Scene) -> None:
-    module = scene.next_version()
-    scene.eve.pretend_to_fetch()
-    scene.eve.handlers[GetFile] = refusing(IN_PIECES)
-    scene.eve.handlers[Follow] = refusing(NOT_HELD)
-    await scene.check_served_from_upstream(module)
-    assert scene.eve.count(Follow) >= 1
+async def test_upstream_is_used_when_the_fetcher_offers_pieces_it_lacks(pair: HostilePair) -> None:
+    module = pair.next_version()
+    pair.eve.pretend_to_fetch()
+    pair.eve.handlers[GetFile] = refusing(IN_PIECES)
+    pair.eve.handlers[Follow] = refusing(NOT_HELD)
+    await pair.check_served_from_upstream(module)
+    assert pair.eve.count(Follow) >= 1
 
 
 @pytest.mark.parametrize("make", BAD_ZIPS, ids=lambda make: make.__name__)
 async def test_bad_zip_from_a_fetcher_is_rejected_and_the_fetcher_banned(
-    scene: Scene, make: Callable[[ModuleVersion], bytes]
+    pair: HostilePair, make: Callable[[ModuleVersion], bytes]
 ) -> None:
-    module, other = scene.next_version(), scene.next_version()
-    scene.eve.pretend_to_fetch()
-    scene.eve.handlers[GetFile] = sending(FileHead(None, None), make(module))
-    await scene.check_served_from_upstream(module)
-    requests = scene.eve.count(GetFile)
+    module, other = pair.next_version(), pair.next_version()
+    pair.eve.pretend_to_fetch()
+    pair.eve.handlers[GetFile] = sending(FileHead(None, None), make(module))
+    await pair.check_served_from_upstream(module)
+    requests = pair.eve.count(GetFile)
     assert requests >= 1
-    await scene.check_served_from_upstream(other)
-    assert scene.eve.count(GetFile) == requests
+    await pair.check_served_from_upstream(other)
+    assert pair.eve.count(GetFile) == requests
 
 
 def handlers(data: bytes) -> dict[str, Handler]:
@@ -173,13 +173,13 @@ def handlers(data: bytes) -> dict[str, Handler]:
 
 @SHORT_TIMEOUTS
 @pytest.mark.parametrize("way", list(handlers(b"x")))
-async def test_upstream_is_used_when_the_provider_does_not_deliver(scene: Scene, way: str) -> None:
-    module = scene.next_version()
-    good = scene.world.zips[module]
-    scene.eve.pretend_to_have(good, digest(good))
-    scene.eve.handlers[GetFile] = handlers(good)[way]
-    await scene.check_served_from_upstream(module)
-    assert scene.eve.count(GetFile) >= 1
+async def test_upstream_is_used_when_the_provider_does_not_deliver(pair: HostilePair, way: str) -> None:
+    module = pair.next_version()
+    good = pair.world.zips[module]
+    pair.eve.pretend_to_have(good, digest(good))
+    pair.eve.handlers[GetFile] = handlers(good)[way]
+    await pair.check_served_from_upstream(module)
+    assert pair.eve.count(GetFile) >= 1
 
 
 async def drip(call: PeerRequest) -> None:
@@ -202,73 +202,73 @@ SLOW = {"silent": never_responding, "a head and no more": sending(FileHead(None,
 
 @SHORT_TIMEOUTS
 @pytest.mark.parametrize("way", list(SLOW))
-async def test_upstream_is_used_when_the_fetcher_is_too_slow(scene: Scene, way: str) -> None:
-    module, other = scene.next_version(), scene.next_version()
-    scene.eve.pretend_to_fetch()
-    scene.eve.handlers[GetFile] = SLOW[way]
-    await scene.check_served_from_upstream(module)
-    await scene.check_served_from_upstream(other)
-    await wait_until(lambda: not scene.mesh.links.statistics().reserved_bytes, timeout=10)
+async def test_upstream_is_used_when_the_fetcher_is_too_slow(pair: HostilePair, way: str) -> None:
+    module, other = pair.next_version(), pair.next_version()
+    pair.eve.pretend_to_fetch()
+    pair.eve.handlers[GetFile] = SLOW[way]
+    await pair.check_served_from_upstream(module)
+    await pair.check_served_from_upstream(other)
+    await wait_until(lambda: not pair.mesh.links.statistics().reserved_bytes, timeout=10)
 
 
-async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tmp_path: Path) -> None:
+async def test_broken_transfer_does_not_blame_the_next_provider(pair: HostilePair, tmp_path: Path) -> None:
     """Eve sends wrong bytes and stops; Dan, who is honest, completes the zip."""
 
     async def abort_midway(call: PeerRequest) -> None:
-        data = scene.world.zips[wanted_by(call)]
+        data = pair.world.zips[wanted_by(call)]
         await call.reply_stream(FileHead(len(data), digest(data)), len(data))
         await call.send(b"x" * 100)
         await call.refuse(STOPPED, "died")
 
     async def honest(call: PeerRequest) -> None:
-        data = scene.world.zips[wanted_by(call)]
+        data = pair.world.zips[wanted_by(call)]
         head = FileHead(len(data), digest(data))
         await sending(head, data[call.message.offset :], length=len(data) - call.message.offset)(call)
 
     def wanted_by(call: PeerRequest) -> ModuleVersion:
         return next(candidate for candidate in (module, other) if candidate.version == call.message.version)
 
-    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
-        both = versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))
-        module, other = scene.world.publish(both()), scene.world.publish(both())
-        scene.eve.handlers[GetFile], dan.handlers[GetFile] = abort_midway, honest
+    async with open_eve(tmp_path / "dan", pair.ann, 2) as dan:
+        both = versions_at(dan.node_id, pair.ann.node.node_id, iter(lambda: pair.versions().version, ""))
+        module, other = pair.world.publish(both()), pair.world.publish(both())
+        pair.eve.handlers[GetFile], dan.handlers[GetFile] = abort_midway, honest
 
         async def name_both(call: PeerRequest) -> None:
-            data = scene.world.zips[
+            data = pair.world.zips[
                 next(candidate for candidate in (module, other) if str(candidate) == call.message.module)
             ]
-            holders = (scene.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
-            await call.reply(Providers(holders, (scene.eve.record, dan.record)))
+            holders = (pair.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
+            await call.reply(Providers(holders, (pair.eve.record, dan.record)))
 
-        scene.eve.handlers[Claim] = dan.handlers[Claim] = name_both
+        pair.eve.handlers[Claim] = dan.handlers[Claim] = name_both
         for candidate in (module, other):
-            response = await scene.ann.file(candidate, "zip")
+            response = await pair.ann.file(candidate, "zip")
             assert response.headers["P2pmods-Source"] == "peer"
-            assert response.content == scene.world.zips[candidate]
-        assert scene.eve.count(GetFile) == 1
+            assert response.content == pair.world.zips[candidate]
+        assert pair.eve.count(GetFile) == 1
         assert [message.offset for message in dan.received if isinstance(message, GetFile)] == [100, 0, 0]
 
 
-async def test_short_transfer_resumes_at_the_next_provider(scene: Scene, tmp_path: Path) -> None:
+async def test_short_transfer_resumes_at_the_next_provider(pair: HostilePair, tmp_path: Path) -> None:
     """Eve ends the body early; Dan sends the rest."""
 
     async def half(call: PeerRequest) -> None:
-        data = scene.world.zips[module]
+        data = pair.world.zips[module]
         await sending(FileHead(len(data), digest(data)), data[:100])(call)
 
     async def rest(call: PeerRequest) -> None:
-        data, offset = scene.world.zips[module], call.message.offset
+        data, offset = pair.world.zips[module], call.message.offset
         await sending(FileHead(len(data), digest(data)), data[offset:], length=len(data) - offset)(call)
 
-    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
-        module = scene.world.publish(
-            versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))()
+    async with open_eve(tmp_path / "dan", pair.ann, 2) as dan:
+        module = pair.world.publish(
+            versions_at(dan.node_id, pair.ann.node.node_id, iter(lambda: pair.versions().version, ""))()
         )
-        data = scene.world.zips[module]
-        holders = (scene.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
-        scene.eve.handlers[GetFile], dan.handlers[GetFile] = half, rest
-        providers = replying(Providers(holders, (scene.eve.record, dan.record)))
-        scene.eve.handlers[Claim] = dan.handlers[Claim] = providers
-        response = await scene.ann.file(module, "zip")
+        data = pair.world.zips[module]
+        holders = (pair.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
+        pair.eve.handlers[GetFile], dan.handlers[GetFile] = half, rest
+        providers = replying(Providers(holders, (pair.eve.record, dan.record)))
+        pair.eve.handlers[Claim] = dan.handlers[Claim] = providers
+        response = await pair.ann.file(module, "zip")
         assert response.headers["P2pmods-Source"] == "peer"
         assert [message.offset for message in dan.received if isinstance(message, GetFile)] == [100]

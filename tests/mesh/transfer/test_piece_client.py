@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import math
-from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -39,9 +38,9 @@ from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.piece_picker import ENDGAME_HEDGE_DELAY
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.store.files.temp import TempFile
-from tests.mesh.fakes import open_gate
+from tests.mesh.fakes import FakeLinks, FakeResponse, open_gate
+from tests.mesh.link_pools import KEYS
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
-from tests.mesh.world import KEYS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -54,52 +53,21 @@ DATA = Random(1).randbytes(PIECE_SIZE)
 NAME = ZipName("example.org/acme/widget", "v1.0.0", hashlib.sha256(DATA).digest(), None)
 
 
-@dataclass
-class FakeResponse:
-    node_id: str
-    message: object
-    body: bytes
-    delay: float = 0.0
-    ends: bool = True
-    duration: float = math.inf
-
-    def __aiter__(self) -> FakeResponse:
-        return self
-
-    async def __anext__(self) -> bytes:
-        if self.body:
-            await trio.sleep(self.delay)
-            body, self.body = self.body, b""
-            return body
-        if not self.ends:
-            await trio.sleep(self.duration)
-        raise StopAsyncIteration
-
-    async def discard(self) -> None:
-        await trio.lowlevel.checkpoint()
-
-
-@dataclass
-class FakeLinks:
-    """Fake links on which every provider has the only piece, and sends it just as it is requested from another."""
-
-    node_id: str = field(default_factory=lambda: node_id(ME))
-    requested: list[str] = field(default_factory=list)
-
-    async def request(self, node: str, message: Any, *, deadline: float) -> Any:
-        await trio.lowlevel.checkpoint()
-        if isinstance(message, Follow):
-            key = next(key for key in PROVIDERS if node_id(key) == node)
-            return FakeResponse(node, FollowAck(), FakePieceServer(DATA).announcements(message.name, key), ends=False)
-        self.requested.append(node)
-        return FakeResponse(node, Pieces(), DATA, delay=ENDGAME_HEDGE_DELAY)
+async def respond_just_too_late(node: str, message: Any) -> FakeResponse:
+    """Respond as a provider that has the only piece, and sends it just as it is requested from another."""
+    await trio.lowlevel.checkpoint()
+    if isinstance(message, Follow):
+        key = next(key for key in PROVIDERS if node_id(key) == node)
+        announcements = FakePieceServer(DATA).announcements(message.name, key)
+        return FakeResponse(node, FollowAck(), [announcements], linger=math.inf)
+    return FakeResponse(node, Pieces(), [DATA], delay=ENDGAME_HEDGE_DELAY)
 
 
 @pytest.mark.parametrize("_round", range(16))
 async def test_piece_arrives_while_another_request_starts(
     _round: int, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    links: Any = FakeLinks()
+    links: Any = FakeLinks(node_id(ME), respond_just_too_late)
     own_record: Any = SimpleNamespace(learn=None, record=SimpleNamespace(raw=b"record"))
     banned: list[str] = []
     piece_client = PieceClient(
@@ -114,7 +82,7 @@ async def test_piece_arrives_while_another_request_starts(
             )
         assert spool.read(0, PIECE_SIZE) == DATA
         assert received == [PIECE_SIZE]
-        assert links.requested
+        assert any(not isinstance(message, Follow) for _, message in links.requests)
         assert banned == []
     finally:
         piece_client.piece_sources.close()
@@ -147,13 +115,15 @@ class ScriptedPeers:
             if node not in self.news:
                 raise PeerError(node, "not there")
             duration, delay = self.gone.get(node, math.inf), self.late.get(node, 0.0)
-            return FakeResponse(node, FollowAck(), self.news[node], delay, ends=False, duration=duration)
+            return FakeResponse(node, FollowAck(), [self.news[node]], delay, linger=duration)
         self.requested.append(node)
         if self.busy.get(node, 0):
             self.busy[node] -= 1
             raise PeerRefused(node, BUSY, "too many uploads in progress")
         start = message.first * PIECE_SIZE
-        return FakeResponse(node, Pieces(), self.honest.data[start : start + message.count * PIECE_SIZE], delay=0.01)
+        return FakeResponse(
+            node, Pieces(), [self.honest.data[start : start + message.count * PIECE_SIZE]], delay=0.01
+        )
 
     def announce(self, key: Ed25519PrivateKey, server: FakePieceServer | None = None) -> None:
         self.news[node_id(key)] = (server or self.honest).announcements(self.name, key)

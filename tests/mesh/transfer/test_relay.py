@@ -28,16 +28,16 @@ from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.modzips import make_module_zip
-from tests.mesh.fakes import open_gate
+from tests.mesh.fakes import FakeLinks, FakeResponse, open_gate
 from tests.mesh.hostile_peer import digest, sending
-from tests.mesh.world import KEYS
+from tests.mesh.link_pools import KEYS
 from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
 
 ANN, BOB, EVE, DAN = (node_id(key) for key in KEYS[:4])
 KEY = FileKey(WIDGET, FileKind.ZIP)
@@ -49,18 +49,6 @@ def relay_request(*, token: bytes | None = None, module: ModuleVersion = WIDGET,
 
 
 @dataclass
-class FakeCall:
-    message: Any
-    peer: str = EVE
-    code: int | None = None
-    local_host: str = "192.0.2.1"
-
-    async def refuse(self, code: int, text: str) -> None:
-        await trio.lowlevel.checkpoint()
-        self.code = code
-
-
-@dataclass
 class RelayHarness:
     """The relay of Dan, a director with a link to Bob.
 
@@ -68,10 +56,9 @@ class RelayHarness:
     """
 
     nursery: trio.Nursery
-    linked: set[str] = field(default_factory=lambda: {BOB})
+    links: Any = field(default_factory=FakeLinks)
     stored: set[str] = field(default_factory=set)
     private: str = "example.org/private"
-    handlers: dict[type, Any] = field(default_factory=dict)
     downloads: list[Provider | ActiveDownload] = field(default_factory=list)
     jobs: list[RelayJob] = field(default_factory=list)
     uploads: list[tuple[str, GetFile]] = field(default_factory=list)
@@ -83,14 +70,10 @@ class RelayHarness:
         policy = SharingPolicy("sum.example.org", FixedPrivacy(self.private), is_public=True)
         peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
         sender: Any = SimpleNamespace(send_file=self._upload, send_by_hash=self._upload)
-        links: Any = SimpleNamespace(
-            on=self.handlers.__setitem__, linked=lambda: frozenset(self.linked), request=self._request
-        )
+        self.links.link(BOB)
         introductions: Any = SimpleNamespace(directors_for=lambda _node: (ANN, DAN), relay_only_nodes=frozenset)
         self.policy = policy
-        self.answers: dict[str, Any] = {}
-        self.requests: list[tuple[str, Any]] = []
-        self.relay = ZipRelay(links, introductions, policy, peer_files, sender, limits=UploadLimits())
+        self.relay = ZipRelay(self.links, introductions, policy, peer_files, sender, limits=UploadLimits())
         self.relay.download = self._download
         self.relay.download_by_hash = self._find
 
@@ -114,17 +97,8 @@ class RelayHarness:
         await trio.lowlevel.checkpoint()
         self.found.append(key)
 
-    async def _request(self, node: str, message: Any, **_: Any) -> Any:
-        await trio.lowlevel.checkpoint()
-        self.requests.append((node, message))
-        if isinstance(self.answers[node], PeerError):
-            raise self.answers[node]
-        return self.answers[node]
-
     async def receive(self, message: FetchFor | FindFor, *, peer: str = EVE) -> int | None:
-        call = FakeCall(message, peer)
-        await self.handlers[type(message)](call)
-        return call.code
+        return (await self.links.receive(peer, message)).answer
 
 
 @pytest.fixture
@@ -233,31 +207,18 @@ WANTED = GetFile(WIDGET.path, WIDGET.version, ZIP, 7, SHA)
 
 
 async def test_directors_are_asked_in_turn(case: RelayHarness) -> None:
-    case.answers = {ANN: PeerRefused(ANN, NOT_HELD, ""), DAN: "answer"}
-    assert await case.relay.ask(BOB, WANTED, deadline=0) == "answer"  # type: ignore[comparison-overlap]
+    answer = FakeResponse(DAN, FileHead(None, None))
+    case.links.responses = {ANN: PeerRefused(ANN, NOT_HELD, ""), DAN: answer}
+    assert await case.relay.ask(BOB, WANTED, deadline=0) is answer  # type: ignore[comparison-overlap]
     message = FetchFor(BOB, WIDGET.path, WIDGET.version, 7, SHA, None)
-    assert case.requests == [(ANN, message), (DAN, message)]
+    assert case.links.requests == [(ANN, message), (DAN, message)]
 
 
 async def test_busy_director_may_be_retried(case: RelayHarness) -> None:
-    case.answers = {ANN: PeerRefused(ANN, BUSY, ""), DAN: PeerError(DAN, "gone")}
+    case.links.responses = {ANN: PeerRefused(ANN, BUSY, ""), DAN: PeerError(DAN, "gone")}
     with pytest.raises(PeerRefused) as caught:
         await case.relay.ask(BOB, WANTED, deadline=0)
     assert caught.value.code == BUSY
-
-
-@dataclass
-class FakeResponse:
-    node_id: str
-    message: object
-    body: bytes = b"zip"
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        await trio.lowlevel.checkpoint()
-        yield self.body
-
-    async def discard(self) -> None:
-        await trio.lowlevel.checkpoint()
 
 
 @dataclass
@@ -265,7 +226,7 @@ class FakeRoutes:
     """Fake links and a fake relay: Bob is unreachable, and Dan relays for him."""
 
     direct: Any = field(default_factory=lambda: PeerNotReached(BOB, "unreachable"))
-    through: Any = field(default_factory=lambda: FakeResponse(DAN, FileHead(None, None)))
+    through: Any = field(default_factory=lambda: FakeResponse(DAN, FileHead(None, None), [b"zip"]))
     is_known: bool = False
     tried: list[str] = field(default_factory=list)
 
@@ -318,15 +279,10 @@ async def test_direct_download_uses_no_relay() -> None:
     assert routes.tried == ["direct"]
 
 
-class Dripping(FakeResponse):
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        while True:
-            await trio.sleep(1)
-            yield b"P"
-
-
 async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock: MockClock) -> None:
-    receiving, holder = FakeRoutes(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Provider(BOB, SHA, 1000, 0)
+    trickle = FakeResponse(BOB, FileHead(1000, SHA), [b"P"] * 1000, delay=1)
+    receiving = FakeRoutes(direct=trickle).receiving
+    holder = Provider(BOB, SHA, 1000, 0)
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
         await receiving.download_whole(KEY, holder, BytesSink())
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
@@ -334,13 +290,13 @@ async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock:
 
 
 async def test_provider_must_name_the_object() -> None:
-    routes = FakeRoutes(direct=FakeResponse(BOB, FileHead(None, None)))
+    routes = FakeRoutes(direct=FakeResponse(BOB, FileHead(None, None), [b"zip"]))
     with pytest.raises(PeerError, match="different file"):
         await routes.receive()
 
 
 async def test_director_must_not_name_another_object() -> None:
-    routes = FakeRoutes(through=FakeResponse(DAN, FileHead(3, bytes(32))))
+    routes = FakeRoutes(through=FakeResponse(DAN, FileHead(3, bytes(32)), [b"zip"]))
     with pytest.raises(PeerError, match="different file"):
         await routes.receive()
 
@@ -348,38 +304,38 @@ async def test_director_must_not_name_another_object() -> None:
 # A real node, and a peer that sends a tampered zip
 
 
-async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None:
-    module = scene.next_version()
+async def test_relayed_zip_is_verified_before_it_is_stored(pair: HostilePair) -> None:
+    module = pair.next_version()
     bad = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
-    scene.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
-    download, key, job = scene.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
+    pair.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
+    download, key, job = pair.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
     assert download is not None
-    holder = scene.eve.holder(bad, digest(bad))
+    holder = pair.eve.holder(bad, digest(bad))
     seen: list[Any] = []
 
     async def find() -> None:
-        seen.append(await scene.mesh.incoming_files.find(key, job.token))
+        seen.append(await pair.mesh.incoming_files.find(key, job.token))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(find)
         with pytest.raises(PeerError):
             await download(key, holder, job)
     assert seen[0].size == len(bad)  # The requester could read it, and does its own verification.
-    assert len(scene.mesh.incoming_files) == 0
-    assert scene.mesh.bans.is_banned(scene.eve.node_id)
-    await scene.check_store()
+    assert len(pair.mesh.incoming_files) == 0
+    assert pair.mesh.bans.is_banned(pair.eve.node_id)
+    await pair.check_store()
 
 
-async def test_denied_zip_is_not_relayed(scene: Scene) -> None:
-    module = scene.next_version()
-    data, rules = scene.world.zips[module], Rules(parse_rules([module.path]))
-    scene.ann.node.store.set_rules(lambda: rules)
-    scene.eve.handlers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
-    download, job = scene.mesh.relay.download, RelayJob(bytes(16))
+async def test_denied_zip_is_not_relayed(pair: HostilePair) -> None:
+    module = pair.next_version()
+    data, rules = pair.world.zips[module], Rules(parse_rules([module.path]))
+    pair.ann.node.store.set_rules(lambda: rules)
+    pair.eve.handlers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
+    download, job = pair.mesh.relay.download, RelayJob(bytes(16))
     assert download is not None
     with pytest.raises(PeerError):
-        await download(FileKey(module, FileKind.ZIP), scene.eve.holder(data, digest(data)), job)
-    assert scene.eve.count(GetFile) == 0
+        await download(FileKey(module, FileKind.ZIP), pair.eve.holder(data, digest(data)), job)
+    assert pair.eve.count(GetFile) == 0
 
 
 async def test_concurrent_requests_by_hash_share_one_download(case: RelayHarness) -> None:

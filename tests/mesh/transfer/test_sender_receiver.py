@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -19,8 +18,8 @@ from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Provider
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import IN_PIECES, ZIP, FileHead, GetFile
-from tests.mesh.fakes import InMemory, open_gate
-from tests.mesh.world import KEYS
+from tests.mesh.fakes import FakeCall, InMemory, open_gate
+from tests.mesh.link_pools import KEYS
 from tests.privacy import FixedPrivacy
 from tests.world import WIDGET
 
@@ -52,35 +51,6 @@ def test_open_file_reads_exactly_or_fails(tmp_path: Path) -> None:
         assert file.read(2, 5) == b"23456"
 
 
-@dataclass
-class Call:
-    """A fake request that records what is sent. `order` is shared with the upload limiter."""
-
-    message: object
-    order: list[object]
-    peer: str = BOB
-    local_host: str = "10.9.0.1"
-    sent: list[bytes] = field(default_factory=list)
-
-    async def reply_stream(self, message: object, length: int | None = None) -> None:
-        await trio.lowlevel.checkpoint()
-        self.order.append((message, length))
-
-    async def send(self, data: bytes) -> None:
-        await trio.lowlevel.checkpoint()
-        self.order.append("send")
-        self.sent.append(data)
-
-    async def end(self) -> None:
-        await trio.lowlevel.checkpoint()
-        self.order.append("end")
-
-    async def refuse(self, code: int, text: str) -> None:
-        await trio.lowlevel.checkpoint()
-        assert text
-        self.order.append(code)
-
-
 async def test_every_chunk_waits_for_the_upload_cap() -> None:
     order: list[object] = []
     body = bytes(CHUNK_SIZE + 10)
@@ -107,11 +77,11 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
         lambda *upload: uploads.append(upload),
         limits=UploadLimits(),
     )
-    call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 4), order)
+    call: Any = FakeCall(BOB, GetFile(WIDGET.path, WIDGET.version, ZIP, 4), steps=order)
     await sender.send_file(call)
     head = FileHead(len(body), bytes(32))
     assert order == [(head, len(body) - 4), CHUNK_SIZE, "send", 6, "send", "end"]
-    assert b"".join(call.sent) == body[4:]
+    assert call.body == body[4:]
     assert {(node, key) for node, key, _, _ in uploads} == {(BOB, KEY)}
     assert (sum(size for *_, size, _ in uploads), [files for *_, files in uploads]) == (len(body) - 4, [0, 0, 1])
     assert (sender.statistics().files, sender.statistics().bytes) == (1, len(body) - 4)
@@ -119,7 +89,6 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
 
 @pytest.mark.parametrize(("in_pieces", "answer"), [(True, IN_PIECES), (False, FileHead(None, None))])
 async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: object) -> None:
-    order: list[object] = []
     sender = FileSender(
         IncomingFiles(),
         None,  # type: ignore[arg-type]
@@ -133,8 +102,7 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
     with sender.incoming_files.share(KEY, TOKEN, growing):
         growing.write(b"PK")
         growing.finish()
-        call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 0, token=TOKEN, in_pieces=in_pieces), order)
+        call: Any = FakeCall(BOB, GetFile(WIDGET.path, WIDGET.version, ZIP, 0, token=TOKEN, in_pieces=in_pieces))
         await sender.send_file(call)
-    first = order[0]
-    assert (first if isinstance(first, int) else first[0]) == answer  # type: ignore[index]
-    assert b"".join(call.sent) == (b"" if in_pieces else b"PK")
+    assert call.answer == answer
+    assert call.body == (b"" if in_pieces else b"PK")

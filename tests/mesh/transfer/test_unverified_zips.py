@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from p2pmods.mesh.links.incoming_request import PeerRequest
-    from tests.mesh.hostile_setup import Scene
+    from tests.mesh.hostile_pair import HostilePair
     from tests.world import Cluster, World
 
 SMALL, LARGE = 300_000, 2 << 20  # approximate zip sizes in bytes: one is streamed whole, the other in pieces
@@ -70,7 +70,7 @@ class Halfway:
 class Spy:
     """Eve, who tries every way to get the zip that Ann is downloading and records what she learns."""
 
-    scene: Scene
+    pair: HostilePair
     module: ModuleVersion
     whole: bytes = b""
     news: bytes = b""
@@ -88,7 +88,7 @@ class Spy:
         async with trio.open_nursery() as nursery:
             for wanted in requests:
                 nursery.start_soon(self._attempt, "whole", wanted)
-            nursery.start_soon(self._attempt, "news", Follow(name, 0, self.scene.eve.record))
+            nursery.start_soon(self._attempt, "news", Follow(name, 0, self.pair.eve.record))
             while len(self.ends) < len(requests):
                 await self._attempt("pieces", GetPieces(name, 0, 1))
                 self.ends.pop()
@@ -97,7 +97,7 @@ class Spy:
 
     async def _growing(self) -> ActiveDownload:
         async def lookup() -> ActiveDownload | None:
-            found = (await self.scene.eve.ask(self.scene.ann, Lookup((str(self.module),)))).message
+            found = (await self.pair.eve.ask(self.pair.ann, Lookup((str(self.module),)))).message
             return found.locations[0].download
 
         growing: ActiveDownload = await wait_until(lookup, timeout=40)
@@ -106,7 +106,7 @@ class Spy:
     async def _attempt(self, what: str, wanted: object) -> None:
         data, end = b"", "complete"
         try:
-            async for piece in await self.scene.eve.ask(self.scene.ann, wanted):
+            async for piece in await self.pair.eve.ask(self.pair.ann, wanted):
                 data += piece
                 setattr(self, what, max(getattr(self, what), data, key=len))
         except PeerError as error:
@@ -119,9 +119,9 @@ class Spy:
 
     async def reported_sizes(self) -> set[int]:
         """Wait for the next lease renewal, and return the byte counts that renewals have reported to the homes."""
-        before = self.scene.eve.count(Renew)
-        await wait_until(lambda: self.scene.eve.count(Renew) != before, timeout=40)
-        return {message.received for message in self.scene.eve.received if isinstance(message, Renew)}
+        before = self.pair.eve.count(Renew)
+        await wait_until(lambda: self.pair.eve.count(Renew) != before, timeout=40)
+        return {message.received for message in self.pair.eve.received if isinstance(message, Renew)}
 
     async def check_nothing_leaked(self) -> None:
         assert await self.reported_sizes() == {0}
@@ -129,7 +129,7 @@ class Spy:
 
     async def released(self) -> Release:
         """Wait for the release of the lease that is sent to the homes, and return it."""
-        messages = self.scene.eve.received
+        messages = self.pair.eve.received
         release: Release = await wait_until(
             lambda: next((message for message in messages if isinstance(message, Release)), None), timeout=40
         )
@@ -142,7 +142,7 @@ async def fetching(spy: Spy, halfway: Halfway, status: int = 200) -> AsyncIterat
     responses = []
 
     async def fetch() -> None:
-        responses.append(await spy.scene.ann.file(spy.module, "zip"))
+        responses.append(await spy.pair.ann.file(spy.module, "zip"))
 
     with trio.fail_after(40):
         async with trio.open_nursery() as nursery:
@@ -152,26 +152,26 @@ async def fetching(spy: Spy, halfway: Halfway, status: int = 200) -> AsyncIterat
             yield spy
             halfway.resume.set()
     assert responses[0].status_code == status
-    assert status != 200 or responses[0].content == spy.scene.world.zips[spy.module]
+    assert status != 200 or responses[0].content == spy.pair.world.zips[spy.module]
 
 
-def publish(scene: Scene, size: int = SMALL, *, recorded: bool = True) -> ModuleVersion:
+def publish(pair: HostilePair, size: int = SMALL, *, recorded: bool = True) -> ModuleVersion:
     """Publish a version whose first home is Ann, so that she grants herself the lease."""
-    module = versions_at(scene.ann.node.node_id, scene.eve.node_id)()
-    return scene.world.publish(module, text=noise(2 * size), recorded=recorded)
+    module = versions_at(pair.ann.node.node_id, pair.eve.node_id)()
+    return pair.world.publish(module, text=noise(2 * size), recorded=recorded)
 
 
-def stop_halfway(scene: Scene) -> Halfway:
+def stop_halfway(pair: HostilePair) -> Halfway:
     halfway = Halfway()
-    scene.world.upstream.fault(".zip", halfway, times=1)
+    pair.world.upstream.fault(".zip", halfway, times=1)
     return halfway
 
 
 @pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) -> None:
-    module = publish(scene, size)
-    data = scene.world.zips[module]
-    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+async def test_public_zip_is_shared_while_it_arrives(pair: HostilePair, size: int) -> None:
+    module = publish(pair, size)
+    data = pair.world.zips[module]
+    async with fetching(Spy(pair, module), stop_halfway(pair)) as spy:
         await spy.wait_for_bytes(len(data) // 2)
         assert max(await spy.reported_sizes()) == len(data) // 2
         assert data.startswith(spy.whole)
@@ -186,7 +186,7 @@ async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) ->
 class SourceContext:
     """The context for setting up a source. `intranet` is the URL of the same upstream at a private address."""
 
-    scene: Scene
+    pair: HostilePair
     module: ModuleVersion
     intranet: str
     directory: Path
@@ -194,7 +194,7 @@ class SourceContext:
 
     @property
     def data(self) -> bytes:
-        return self.scene.world.zips[self.module]
+        return self.pair.world.zips[self.module]
 
     def use(self, goproxy: str) -> None:
         """Set Ann's upstreams. Checksum records still come from the world's upstream."""
@@ -202,7 +202,7 @@ class SourceContext:
 
     def route(self, route: Route) -> None:
         """Make Ann download files by `route`, while checksum records still come from the world's upstream."""
-        upstream = self.scene.ann.node.upstream
+        upstream = self.pair.ann.node.upstream
         self.monkeypatch.setattr(upstream, "fetch_sumdb", copy.copy(upstream).fetch_sumdb)
         self.monkeypatch.setattr(upstream, "_privacy", FixedPrivacy())
         self.monkeypatch.setattr(upstream._privacy, "_steps", route.upstream)
@@ -210,38 +210,38 @@ class SourceContext:
 
 
 @pytest.fixture
-async def intranet(scene: Scene) -> AsyncIterator[str]:
+async def intranet(pair: HostilePair) -> AsyncIterator[str]:
     try:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.2")
     except OSError:
         pytest.skip("this system has one loopback address")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.serve_listeners, scene.world.upstream._serve_connection, listeners)
+        nursery.start_soon(trio.serve_listeners, pair.world.upstream._serve_connection, listeners)
         yield f"http://127.0.0.2:{listeners[0].socket.getsockname()[1]}"
         nursery.cancel_scope.cancel()
 
 
 def internal_server(context: SourceContext) -> Halfway:
     context.use(context.intranet)
-    return stop_halfway(context.scene)
+    return stop_halfway(context.pair)
 
 
 def credentials(context: SourceContext) -> Halfway:
     context.monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
-    return stop_halfway(context.scene)
+    return stop_halfway(context.pair)
 
 
 def redirect_to_internal(context: SourceContext) -> Halfway:
     url = f"{context.intranet}/{FileKey(context.module, FileKind.ZIP).url_path}"
-    context.scene.world.upstream.fault(".zip", faults.redirect(url), times=1)
-    return stop_halfway(context.scene)
+    context.pair.world.upstream.fault(".zip", faults.redirect(url), times=1)
+    return stop_halfway(context.pair)
 
 
 def internal_second_upstream(context: SourceContext) -> Halfway:
     """Use an internal upstream after the first one has failed."""
-    context.use(f"{context.scene.world.upstream.url},{context.intranet}")
-    context.scene.world.upstream.fault(".zip", faults.status(404), times=1)
-    return stop_halfway(context.scene)
+    context.use(f"{context.pair.world.upstream.url},{context.intranet}")
+    context.pair.world.upstream.fault(".zip", faults.status(404), times=1)
+    return stop_halfway(context.pair)
 
 
 def version_control(context: SourceContext) -> Halfway:
@@ -257,7 +257,7 @@ def version_control(context: SourceContext) -> Halfway:
         def statistics(self) -> None:
             return None
 
-    upstream = context.scene.ann.node.upstream
+    upstream = context.pair.ann.node.upstream
     context.monkeypatch.setattr(upstream, "_vcs", Repository())
     context.route(Route(upstream.steps, uses_proxies=False))
     return halfway
@@ -269,7 +269,7 @@ def directory(context: SourceContext) -> Halfway:
     path = context.directory / FileKey(context.module, FileKind.ZIP).url_path
     path.parent.mkdir(parents=True)
     path.write_bytes(context.data)
-    context.use(f"{context.directory.as_uri()},{context.scene.world.upstream.url}")
+    context.use(f"{context.directory.as_uri()},{context.pair.world.upstream.url}")
 
     async def wait() -> None:
         halfway.reached.set()
@@ -291,14 +291,14 @@ def directory(context: SourceContext) -> Halfway:
     [internal_server, credentials, redirect_to_internal, internal_second_upstream, version_control, directory],
 )
 async def test_non_public_zip_is_shared_once_verified(
-    scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: Any, size: int
+    pair: HostilePair, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: Any, size: int
 ) -> None:
-    module = publish(scene, size)
+    module = publish(pair, size)
     async with fetching(
-        Spy(scene, module), source(SourceContext(scene, module, intranet, tmp_path / "proxy", monkeypatch))
+        Spy(pair, module), source(SourceContext(pair, module, intranet, tmp_path / "proxy", monkeypatch))
     ) as spy:
         await spy.check_nothing_leaked()
-    assert spy.whole == scene.world.zips[module]
+    assert spy.whole == pair.world.zips[module]
     release = await spy.released()
     assert release.reason == DONE
     assert release.holding is not None
@@ -306,13 +306,13 @@ async def test_non_public_zip_is_shared_once_verified(
 
 @pytest.mark.parametrize("is_public", [False, True])
 async def test_teammates_stream_a_zip_from_an_internal_server(
-    scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_public: bool
+    pair: HostilePair, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_public: bool
 ) -> None:
     monkeypatch.setattr(streaming_gate, "is_machine_local_address", lambda _server: False)
-    scene.mesh.policy.is_public = is_public
-    module = publish(scene)
-    context = SourceContext(scene, module, intranet, tmp_path, monkeypatch)
-    async with fetching(Spy(scene, module), internal_server(context)) as spy:
+    pair.mesh.policy.is_public = is_public
+    module = publish(pair)
+    context = SourceContext(pair, module, intranet, tmp_path, monkeypatch)
+    async with fetching(Spy(pair, module), internal_server(context)) as spy:
         if is_public:
             await spy.check_nothing_leaked()
         else:
@@ -321,11 +321,11 @@ async def test_teammates_stream_a_zip_from_an_internal_server(
 
 
 async def test_restart_from_a_local_source_is_hidden(
-    scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    pair: HostilePair, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    module, first = publish(scene), 100_000
-    data, spy = scene.world.zips[module], Spy(scene, module)
-    SourceContext(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
+    module, first = publish(pair), 100_000
+    data, spy = pair.world.zips[module], Spy(pair, module)
+    SourceContext(pair, module, intranet, tmp_path, monkeypatch).use(f"{pair.world.upstream.url},{intranet}")
 
     async def abort_midway(exchange: faults.UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
@@ -333,10 +333,10 @@ async def test_restart_from_a_local_source_is_hidden(
         await spy.wait_for_bytes(first)
         exchange.abort()
 
-    scene.world.upstream.fault(".zip", abort_midway, times=1)
-    scene.world.upstream.fault(".zip", faults.status(404), times=2)  # the range request and the plain one after it
-    async with fetching(spy, stop_halfway(scene)):
-        scene.eve.received.clear()
+    pair.world.upstream.fault(".zip", abort_midway, times=1)
+    pair.world.upstream.fault(".zip", faults.status(404), times=2)  # the range request and the plain one after it
+    async with fetching(spy, stop_halfway(pair)):
+        pair.eve.received.clear()
         assert await spy.reported_sizes() == {0}
     assert spy.whole == data[:first]
 
@@ -345,99 +345,103 @@ async def test_restart_from_a_local_source_is_hidden(
 
 
 @pytest.mark.usefixtures("no_prefetch")
-async def test_new_private_pattern_applies_at_once(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    module = publish(scene)
-    half = len(scene.world.zips[module]) // 2
-    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+async def test_new_private_pattern_applies_at_once(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = publish(pair)
+    half = len(pair.world.zips[module]) // 2
+    async with fetching(Spy(pair, module), stop_halfway(pair)) as spy:
         await spy.wait_for_bytes(half)
-        monkeypatch.setattr(scene.mesh.policy, "_privacy", FixedPrivacy(module.path))
+        monkeypatch.setattr(pair.mesh.policy, "_privacy", FixedPrivacy(module.path))
     assert len(spy.whole) == half
     assert (await spy.released()).holding is None
-    assert scene.mesh.store_advertiser.offered() == {}
+    assert pair.mesh.store_advertiser.offered() == {}
 
 
-async def test_private_zip_is_not_shared_while_it_is_stored(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_private_zip_is_not_shared_while_it_is_stored(
+    pair: HostilePair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(
         BurstDetector, "background_delay", lambda _burst, *, now: 60.0
     )  # Prevent the commit until the test ends.
-    module = scene.next_version()
+    module = pair.next_version()
     wanted = GetFile(module.path, module.version, ZIP, 0)
-    assert (await scene.ann.file(module, "zip")).status_code == 200
-    assert b"".join([piece async for piece in await scene.eve.ask(scene.ann, wanted)]) == scene.world.zips[module]
-    monkeypatch.setattr(scene.mesh.policy, "_privacy", FixedPrivacy(module.path))
+    assert (await pair.ann.file(module, "zip")).status_code == 200
+    assert b"".join([piece async for piece in await pair.eve.ask(pair.ann, wanted)]) == pair.world.zips[module]
+    monkeypatch.setattr(pair.mesh.policy, "_privacy", FixedPrivacy(module.path))
     with pytest.raises(PeerRefused):
-        await scene.eve.ask(scene.ann, wanted)
+        await pair.eve.ask(pair.ann, wanted)
 
 
-def unrecorded(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
+def unrecorded(pair: HostilePair, _module: ModuleVersion, _data: bytes) -> None:
     """The database does not list the zip, so it may be a corporate module that lacks a private pattern."""
 
 
-def record_of_the_mod_alone(scene: Scene, module: ModuleVersion, _data: bytes) -> None:
-    scene.world.log.add(module, None, hash_go_mod(f"module {module.path}\n".encode()))
+def record_of_the_mod_alone(pair: HostilePair, module: ModuleVersion, _data: bytes) -> None:
+    pair.world.log.add(module, None, hash_go_mod(f"module {module.path}\n".encode()))
 
 
-def unreachable(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
-    scene.world.upstream.fault("/sumdb/", faults.status(500))
+def unreachable(pair: HostilePair, _module: ModuleVersion, _data: bytes) -> None:
+    pair.world.upstream.fault("/sumdb/", faults.status(500))
 
 
 @pytest.mark.parametrize("database", [unrecorded, record_of_the_mod_alone, unreachable])
 @pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_zip_without_record_is_not_shared(scene: Scene, database: Any, size: int) -> None:
-    module = publish(scene, size, recorded=False)
-    database(scene, module, scene.world.zips[module])
-    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+async def test_zip_without_record_is_not_shared(pair: HostilePair, database: Any, size: int) -> None:
+    module = publish(pair, size, recorded=False)
+    database(pair, module, pair.world.zips[module])
+    async with fetching(Spy(pair, module), stop_halfway(pair)) as spy:
         release = await spy.released()  # Half of the zip is still missing.
         assert (release.reason, release.holding) == (FAILED, None)
     assert (spy.whole, spy.news, spy.pieces) == (b"", b"", b"")
-    assert {message.received for message in scene.eve.received if isinstance(message, Renew)} <= {0}
+    assert {message.received for message in pair.eve.received if isinstance(message, Renew)} <= {0}
 
 
-async def test_peers_are_not_told_to_wait_for_a_zip_without_a_record(scene: Scene) -> None:
-    scene.world.upstream.fault("/sumdb/", faults.hang())
-    async with fetching(Spy(scene, publish(scene)), stop_halfway(scene)) as spy:
+async def test_peers_are_not_told_to_wait_for_a_zip_without_a_record(pair: HostilePair) -> None:
+    pair.world.upstream.fault("/sumdb/", faults.hang())
+    async with fetching(Spy(pair, publish(pair)), stop_halfway(pair)) as spy:
         await spy.check_nothing_leaked()
-        assert not any(message.limited for message in scene.eve.received if isinstance(message, Renew))
+        assert not any(message.limited for message in pair.eve.received if isinstance(message, Renew))
 
 
-async def test_late_record_releases_the_bytes_so_far(scene: Scene) -> None:
-    module = publish(scene)
-    data, may_answer = scene.world.zips[module], trio.Event()
+async def test_late_record_releases_the_bytes_so_far(pair: HostilePair) -> None:
+    module = publish(pair)
+    data, may_answer = pair.world.zips[module], trio.Event()
 
     async def answer_late(exchange: faults.UpstreamExchange) -> None:
         await may_answer.wait()
         await faults.send(exchange)
 
-    scene.world.upstream.fault("/lookup/", answer_late)
-    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+    pair.world.upstream.fault("/lookup/", answer_late)
+    async with fetching(Spy(pair, module), stop_halfway(pair)) as spy:
         await spy.check_nothing_leaked()
         may_answer.set()
         await spy.wait_for_bytes(len(data) // 2)
     assert spy.whole == data
 
 
-async def test_zip_with_wrong_hash_is_not_shared(scene: Scene) -> None:
-    module = publish(scene, recorded=False)
+async def test_zip_with_wrong_hash_is_not_shared(pair: HostilePair) -> None:
+    module = publish(pair, recorded=False)
     other = make_module_zip(module, {"go.mod": f"module {module.path}\n".encode()})
-    scene.world.log.add(module, zip_h1(module, other), None)
-    async with fetching(Spy(scene, module), stop_halfway(scene), status=403) as spy:
-        await spy.wait_for_bytes(len(scene.world.zips[module]) // 2)
+    pair.world.log.add(module, zip_h1(module, other), None)
+    async with fetching(Spy(pair, module), stop_halfway(pair), status=403) as spy:
+        await spy.wait_for_bytes(len(pair.world.zips[module]) // 2)
     assert spy.name is not None
     for wanted in (
         GetFile(module.path, module.version, ZIP, 0, None, spy.name.token),
         GetFile(module.path, module.version, ZIP, 0),
-        Follow(spy.name, 0, scene.eve.record),
+        Follow(spy.name, 0, pair.eve.record),
         GetPieces(spy.name, 0, 1),
     ):
         with pytest.raises(PeerRefused):
-            await scene.eve.ask(scene.ann, wanted)
+            await pair.eve.ask(pair.ann, wanted)
 
 
 @pytest.mark.parametrize("recorded", [True, False])
-async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_path: Path, *, recorded: bool) -> None:
+async def test_peers_zip_is_passed_on_only_with_its_record(
+    pair: HostilePair, tmp_path: Path, *, recorded: bool
+) -> None:
     """Eve downloads the zip and sends it to Ann without a proof, as older nodes do. Dan requests it from Ann."""
-    module = scene.world.publish(scene.versions(), text=noise(2 * LARGE), recorded=recorded)
-    server, half = FakePieceServer(scene.world.zips[module]), trio.Event()
+    module = pair.world.publish(pair.versions(), text=noise(2 * LARGE), recorded=recorded)
+    server, half = FakePieceServer(pair.world.zips[module]), trio.Event()
 
     async def get_half(call: PeerRequest) -> None:
         if len(server.requested) * PIECE_SIZE > LARGE // 2:
@@ -445,18 +449,18 @@ async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_pat
             await trio.sleep_forever()
         await server.get(call)
 
-    server.install(scene.eve)
-    scene.eve.handlers[GetPieces] = get_half
-    growing = ActiveDownload(scene.eve.node_id, TOKEN, 4 << 20)
-    scene.eve.handlers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
+    server.install(pair.eve)
+    pair.eve.handlers[GetPieces] = get_half
+    growing = ActiveDownload(pair.eve.node_id, TOKEN, 4 << 20)
+    pair.eve.handlers[Claim] = replying(Wait(growing, limited=False, record=pair.eve.record))
     news = b""
-    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan, trio.open_nursery() as nursery:
-        nursery.start_soon(scene.ann.file, module, "zip")
+    async with open_eve(tmp_path / "dan", pair.ann, 2) as dan, trio.open_nursery() as nursery:
+        nursery.start_soon(pair.ann.file, module, "zip")
         with trio.fail_after(20):
             await half.wait()
         with trio.move_on_after(1), suppress(PeerError):
             name = ZipName(module.path, module.version, None, TOKEN)
-            async for piece in await dan.ask(scene.ann, Follow(name, 0, dan.record)):
+            async for piece in await dan.ask(pair.ann, Follow(name, 0, dan.record)):
                 news += piece
         nursery.cancel_scope.cancel()
     assert bool(news) == recorded

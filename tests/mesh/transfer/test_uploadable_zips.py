@@ -18,8 +18,8 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from tests.mesh.fakes import open_gate
+from tests.mesh.link_pools import KEYS
 from tests.mesh.samples import ANN, BOB
-from tests.mesh.world import KEYS
 
 
 async def test_closed_gate_hides_pieces_and_hashes() -> None:

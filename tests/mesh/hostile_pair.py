@@ -35,7 +35,7 @@ SHORT_TIMEOUTS = pytest.mark.limits(  # a tenth of the usual timeouts
 
 
 @dataclass
-class Scene:
+class HostilePair:
     """Ann, the node under test, and Eve. `next_version` publishes a module version whose first home is Eve."""
 
     world: World
@@ -80,8 +80,8 @@ class Scene:
 
 
 @asynccontextmanager
-async def open_scene(world: World, directory: Path) -> AsyncIterator[Scene]:
+async def open_hostile_pair(world: World, directory: Path) -> AsyncIterator[HostilePair]:
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         async with open_eve(directory / "eve", ann) as eve:
-            yield Scene(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))
+            yield HostilePair(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))

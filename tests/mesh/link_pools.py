@@ -1,4 +1,4 @@
-"""A test world of link pools on loopback, and the messages that its tests exchange."""
+"""Link pools on loopback, and the messages that their tests exchange."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ KEYS = sorted((key_of(number) for number in range(1, 9)), key=node_id)
 
 
 @dataclass
-class World:
+class LinkPools:
     """A group of link pools that know each other's addresses."""
 
     directory: Path
@@ -103,10 +103,10 @@ class World:
 
 
 @asynccontextmanager
-async def world(directory: Path) -> AsyncIterator[World]:
+async def open_link_pools(directory: Path) -> AsyncIterator[LinkPools]:
     async with trio.open_nursery() as nursery:
         with trio.fail_after(TIMEOUT):
-            yield World(directory, nursery)
+            yield LinkPools(directory, nursery)
         nursery.cancel_scope.cancel()
 
 
