@@ -12,6 +12,7 @@ means the same fields, and adding a field requires a new message number.
 from __future__ import annotations
 
 import math
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, dataclass_transform, get_args, get_origin
 
 import attrs
@@ -67,6 +68,8 @@ MAX_MESSAGE: Final = 64 << 10  # bytes in one encoded message
 # Elements in one array. msgpack allocates space for as many as the header declares before it reads them.
 MAX_ELEMENTS: Final = 1024
 MAX_INT: Final = (1 << 64) - 1  # the largest integer in msgpack
+
+_SCALARS: Final = frozenset({int, str, bytes, bool, float})
 
 T = TypeVar("T")
 
@@ -144,12 +147,19 @@ def decode_part(cls: type[T], data: bytes | memoryview, max_size: int = MAX_MESS
 
 
 def _fields(value: Any) -> list[Any]:
-    return [_plain(getattr(value, field.name)) for field in attrs.fields(type(value))]
+    cls: type = type(value)
+    values = [getattr(value, name) for name in _field_names(cls)]
+    return [item if type(item) in _SCALARS else _plain(item) for item in values]
+
+
+@cache
+def _field_names(cls: Any) -> tuple[str, ...]:
+    return tuple([field.name for field in attrs.fields(cls)])
 
 
 def _plain(value: Any) -> Any:
     if type(value) is tuple:
-        return [_plain(item) for item in value]
+        return [item if type(item) in _SCALARS else _plain(item) for item in value]
     return _fields(value) if attrs.has(type(value)) else value
 
 
@@ -212,7 +222,7 @@ def _attrs_hook(cls: Any) -> Callable[[object, object], Any]:
     return structure
 
 
-for _kind in (int, str, bytes, bool, float):
+for _kind in _SCALARS:
     _converter.register_structure_hook(_kind, _exactly(_kind))
 _converter.register_structure_hook_factory(attrs.has, _attrs_hook)
 _converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
