@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -57,6 +57,7 @@ class DirectoryCluster:
         self.slow_peer_limits = slow_peer_limits or SlowPeerLimits()
         self.network = Network(seed, conditions)
         self.members = [member(number) for number in range(nodes)]
+        self._by_id = {entry.id: entry for entry in self.members}
         self.directors = frozenset(m.id for m in self.members[: min(nodes, 64) if directors is None else directors])
         # The directors that a node knows, if they differ from `directors`.
         self.views: dict[str, frozenset[str]] = {}
@@ -86,7 +87,7 @@ class DirectoryCluster:
 
     def member(self, name: str) -> ClusterMember:
         """Return the member with this ID."""
-        return next(entry for entry in self.members if entry.id == name)
+        return self._by_id[name]
 
     def key_of(self, module: str) -> bytes:
         """Return the directory key of a path@version. Raises MalformedData for anything else."""
@@ -184,9 +185,14 @@ class DirectoryCluster:
 
     def run_until_all_have_it(self, module: str = MODULE, *, within: float = 60.0) -> float | None:
         """Run until every claimant has the zip. Return the seconds that it took, or None on timeout."""
+        key = self.key_of(module)
 
         def all_have_it() -> bool:
-            return all(download.got >= self.size for download in self.downloads(module).values())
+            for node in self.network.nodes.values():
+                downloads = cast("DirectoryNode", node.program).downloads if node.is_up else {}
+                if key in downloads and downloads[key].got < self.size:
+                    return False
+            return True
 
         return self.network.run_until(all_have_it, within=within)
 

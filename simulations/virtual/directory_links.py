@@ -72,7 +72,7 @@ class DirectoryLinks:
         self._pending[call] = _PendingRequest(now, ask.timeout, on_answer, now + ask.timeout)
 
     def next_timer(self) -> float:
-        return min((pending.deadline for pending in self._pending.values()), default=math.inf)
+        return min(pending.deadline for pending in self._pending.values()) if self._pending else math.inf
 
     def handle_timer(self, now: float) -> None:
         """Fail the requests that have timed out."""

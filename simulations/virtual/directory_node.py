@@ -237,8 +237,9 @@ class DirectoryNode:
         now = self._cluster.network.clock(self.member.id)
         times = [self.home.next_timer(), self.advertiser.next_timer(), self._links.next_timer()]
         for download in self.downloads.values():
-            times.append(min(download.pull_at, download.claimant.next_timer(now=now)))
-            times.append(download.fetch.next_tick if download.fetch else math.inf)
+            times += download.pull_at, download.claimant.next_timer(now=now)
+            if download.fetch is not None:
+                times.append(download.fetch.next_tick)
         return min(times)
 
     def outbox(self, *, now: float) -> list[Action]:

@@ -94,7 +94,7 @@ class MembershipCluster:
         return self._endpoints[name]
 
     def id_of(self, name: str) -> str:
-        return node_id(self._keys[name])
+        return self._names.ids[name]
 
     def run(self, seconds: float) -> None:
         self.network.run(seconds)

@@ -22,6 +22,8 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
+from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -203,8 +205,8 @@ class Network:
 
     def _perform(self, node: VirtualNode, action: Action) -> None:
         match action:
-            case SendDatagram(data, to):
-                self._send(node, data, to)
+            case SendDatagram():
+                self._send(node, action.data, action.to)
             case LinkRequest():
                 self._links.request(node, action)
             case LinkAnswer():
@@ -234,6 +236,15 @@ class Network:
         self.touch(node.name, lambda program, now: program.receive_datagram(data, sender, now=now))
 
 
+@dataclass(slots=True)
+class _OpenRequest:
+    """A request that has not ended. `generation` is the number of times that the requester had started."""
+
+    requester: VirtualNode
+    generation: int
+    request: LinkRequest
+
+
 class LinkModel:
     """Carries requests, responses and notices between nodes by name, over reliable and ordered links."""
 
@@ -241,34 +252,28 @@ class LinkModel:
         self._network = network
         self._last: dict[tuple[str, str], float] = {}  # When the last message in each direction arrives.
         self._numbers = itertools.count(1)
-        self._pending: dict[int, Callable[[bytes | None], None]] = {}
+        self._pending: dict[int, _OpenRequest] = {}
 
     def request(self, requester: VirtualNode, request: LinkRequest) -> None:
         """Carry a request. The requester gets the response, or None after a refusal or the deadline."""
-        network, generation, number = self._network, requester.starts, next(self._numbers)
-
-        def finish(data: bytes | None) -> None:
-            if self._pending.pop(number, None) is None or requester.starts != generation:
-                return
-            network.trace.record(network.now, "answer", requester.name, data or b"")
-            network.touch(requester.name, lambda program, now: program.receive_answer(request.call, data, now=now))
-
-        def answered(data: bytes | None, server: str) -> None:
-            self._carry(server, requester.name, data or b"", lambda: finish(data))
+        network = self._network
+        number = next(self._numbers)
 
         def arrived() -> None:
             peer, name = requester.name, request.to
             network.trace.record(network.now, "request", name, request.data)
             network.touch(name, lambda program, now: program.receive_request(peer, request.data, number, now=now))
 
-        self._pending[number] = lambda data: answered(data, request.to)
-        network.at(network.now + request.deadline, lambda: finish(None))
+        self._pending[number] = _OpenRequest(requester, requester.starts, request)
+        # This event outlives the request, so it refers to it only by number. Otherwise garbage collection is slow.
+        network.at(network.now + request.deadline, partial(self._finish, number, None))
         self._carry(requester.name, request.to, request.data, arrived)
 
     def answer(self, node: VirtualNode, answer: LinkAnswer) -> None:
         """Carry a response to the requester, unless its request has already ended."""
-        if (respond := self._pending.get(answer.call)) is not None:
-            respond(answer.data)
+        if (pending := self._pending.get(answer.call)) is not None:
+            finish = partial(self._finish, answer.call, answer.data)
+            self._carry(pending.request.to, pending.requester.name, answer.data or b"", finish)
 
     def notice(self, node: VirtualNode, notice: Notice) -> None:
         """Carry a message that has no response."""
@@ -279,6 +284,15 @@ class LinkModel:
             network.touch(notice.to, lambda program, now: program.receive_notice(peer, notice.data, now=now))
 
         self._carry(peer, notice.to, notice.data, arrived)
+
+    def _finish(self, number: int, data: bytes | None) -> None:
+        pending = self._pending.pop(number, None)
+        if pending is None or pending.requester.starts != pending.generation:
+            return
+        network = self._network
+        name = pending.requester.name
+        network.trace.record(network.now, "answer", name, data or b"")
+        network.touch(name, lambda program, now: program.receive_answer(pending.request.call, data, now=now))
 
     def _carry(self, sender: str, receiver: str, data: bytes, arrived: Callable[[], None]) -> None:
         network = self._network

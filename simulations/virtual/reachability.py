@@ -51,9 +51,9 @@ class Reachability:
 
     def by_link(self, sender: str, receiver: str) -> bool:
         """Return whether a link works, which requires both directions."""
-        if self._without_links & {sender, receiver}:
+        if sender in self._without_links or receiver in self._without_links:
             return False
-        return self._open(sender, receiver) and self._open(receiver, sender)
+        return self._open(sender, receiver) and (receiver, sender) not in self._blocked
 
     def _open(self, sender: str, receiver: str) -> bool:
         if sender in self._isolated or receiver in self._isolated:
