@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.actions import Ask
 
 HOMES = [node.id for node in MEMBERS[:5]]
+KEYS = [holding(number).key for number in range(2000)]
 
 
 class AdvertNetwork:
@@ -55,10 +56,10 @@ class AdvertNetwork:
             self.step(max(self.ann.next_timer() - self.now, 0.01))
         raise AssertionError("the advertiser never became idle")
 
-    def keys_at(self, home: str) -> set[bytes]:
-        return {
-            n for n in (holding(i).key for i in range(2000)) if self.homes[home].table.holders(n, 1, now=self.now)
-        }
+    def keys_at(self, home: str, count: int = len(KEYS)) -> set[bytes]:
+        """Return those of the first `count` keys for which the home knows a provider."""
+        table = self.homes[home].table
+        return {key for key in KEYS[:count] if table.holders(key, 1, now=self.now)}
 
     def keys_for(self, home: str, held: list[int]) -> set[bytes]:
         return {holding(n).key for n in held if home in self.view.homes(holding(n).key)}
@@ -289,7 +290,7 @@ def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) 
         network.ann.advertise(holding(number))
     network.run_until_idle()
     for home in network.view.directors:
-        assert network.keys_at(home) == network.keys_for(home, [*held, *range(8, 60)])
+        assert network.keys_at(home, 60) == network.keys_for(home, [*held, *range(8, 60)])
 
 
 def test_callback_reports_a_home_that_responds_again() -> None:

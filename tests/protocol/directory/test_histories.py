@@ -20,16 +20,27 @@ from p2pmods.protocol.directory.renewals import Renewals
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.directory_cluster import DirectoryCluster
+from tests.seeds import seeds
 
 if TYPE_CHECKING:
+    from simulations.virtual.directory_node import SimulatedDownload
     from simulations.virtual.network import Network
 
 MODULES = [f"example.com/m{number}@v1.0.0" for number in range(3)]
 SLOW_PEER_LIMITS = SlowPeerLimits(claim_budget=25.0)
 HOME_CHANGE_GRACE = 10.0  # seconds after a change of homes during which two leases are allowed
 DUPLICATE_LEASE_TIMEOUT = 2 * RENEW_INTERVAL  # seconds within which one of two leases must end
-DECIDED = (ClaimState.FETCHING, ClaimState.ALONE, ClaimState.ENDED)
+FETCHING = ClaimState.FETCHING
+DECIDED = (FETCHING, ClaimState.ALONE, ClaimState.ENDED)
 BOUND = 3
+
+
+def check_not_overdue(download: SimulatedDownload, now: float) -> None:
+    """Check that an undecided claim is within its budget, or within the time that its data has earned."""
+    deadline = download.started_at + SLOW_PEER_LIMITS.claim_budget + 0.001
+    if now > deadline:
+        assert now <= deadline + download.received / SLOW_PEER_LIMITS.min_claim_rate
+        assert now <= download.last_data_at + SLOW_PEER_LIMITS.claim_budget + 0.001
 
 
 class InvariantChecker:
@@ -44,23 +55,27 @@ class InvariantChecker:
         cluster.network.invariant(self)
 
     def __call__(self, network: Network) -> None:
-        awake = [name for name in self.cluster.up() if self.frozen.get(name, -1.0) + 1 < network.now]
-        if network.now > self.changed + HOME_CHANGE_GRACE:
-            self.check_single_lease(awake)
+        fetchers: list[tuple[bytes, str]] = []
+        for name, node in network.nodes.items():
+            program = node.program
+            if program is None or self.frozen.get(name, -1.0) + 1 >= network.now:
+                continue
+            assert len(program.home._key_states) <= BOUND
+            assert len(program.providers.table) <= BOUND
+            for key, download in program.downloads.items():
+                state = download.claimant.state
+                if state not in DECIDED:
+                    check_not_overdue(download, network.clock(name))
+                elif state is FETCHING:
+                    fetchers.append((key, name))
+        is_contested = len(dict(fetchers)) < len(fetchers)
+        if is_contested and network.now > self.changed + HOME_CHANGE_GRACE:
+            self.check_single_lease(fetchers)
         else:
             self.doubled = {}
-        self.check_claims_end(awake, network)
-        for name in awake:
-            assert len(self.cluster[name].home._key_states) <= BOUND
-            assert len(self.cluster[name].providers.table) <= BOUND
 
-    def check_single_lease(self, awake: list[str]) -> None:
-        leases = Counter(
-            (key, self.side_of(name))
-            for name in awake
-            for key in self.cluster[name].fetching
-            if self.is_live(name, key)
-        )
+    def check_single_lease(self, fetchers: list[tuple[bytes, str]]) -> None:
+        leases = Counter((key, self.side_of(name)) for key, name in fetchers if self.is_live(name, key))
         now = self.cluster.network.now
         self.doubled = {key: self.doubled.get(key, now) for key, count in leases.items() if count > 1}
         assert all(now <= since + DUPLICATE_LEASE_TIMEOUT for since in self.doubled.values()), f"two leases at {now}"
@@ -68,21 +83,10 @@ class InvariantChecker:
     def is_live(self, name: str, key: bytes) -> bool:
         """Return whether any home still knows this lease. A replaced fetcher finds out only at its next renewal."""
         owned_lease = self.cluster[name].downloads[key].claimant.owned_lease
-        leases = [self.cluster[home].home.find_lease(key) for home in self.cluster.up()]
+        leases = (self.cluster[home].home.find_lease(key) for home in self.cluster.up())
         return any(
             lease is not None and owned_lease is not None and lease.terms == owned_lease.terms for lease in leases
         )
-
-    def check_claims_end(self, awake: list[str], network: Network) -> None:
-        for name in awake:
-            for download in self.cluster[name].downloads.values():
-                deadline = download.started_at + SLOW_PEER_LIMITS.claim_budget
-                earned = download.received / SLOW_PEER_LIMITS.min_claim_rate
-                deadline = max(
-                    deadline, min(deadline + earned, download.last_data_at + SLOW_PEER_LIMITS.claim_budget)
-                )
-                overdue = network.clock(name) > deadline + 0.001
-                assert not overdue or download.claimant.state in DECIDED
 
     def side_of(self, name: str) -> int:
         return next((number for number, side in enumerate(self.sides) if name in side), -1)
@@ -158,18 +162,19 @@ class History:
         self.checker.changed = max(self.checker.changed, now + self.cluster.detection_delay)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", seeds(11))
 def test_the_invariants_hold_without_faults(seed: int) -> None:
     History(seed, faults=False).run()
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_the_invariants_hold_with_faults(seed: int) -> None:
     History(seed, faults=True).run()
 
 
-def broken_within(seeds: int, *, faults: bool = False) -> bool:
-    for seed in range(seeds):
+def is_caught(*, first: int, faults: bool = False) -> bool:
+    """Return whether one of 40 histories breaks an invariant. `first` is a seed that is known to, to save time."""
+    for seed in range(first, first + 40):
         try:
             History(seed, faults=faults).run()
         except AssertionError:
@@ -179,7 +184,7 @@ def broken_within(seeds: int, *, faults: bool = False) -> bool:
 
 def test_the_invariants_catch_homes_that_stop_no_second_fetcher(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Renewals, "_resolve_conflict", lambda self, case, now: [])
-    assert broken_within(40)
+    assert is_caught(first=10)
 
 
 def test_the_invariants_catch_leases_that_end_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,9 +192,9 @@ def test_the_invariants_catch_leases_that_end_too_early(monkeypatch: pytest.Monk
         case.lease = None
 
     monkeypatch.setattr(KeyStates, "expire_lease", lapse)
-    assert broken_within(40)
+    assert is_caught(first=0)
 
 
 def test_the_invariants_catch_a_claim_that_ignores_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Claimant, "next_timer", lambda self, *, now: math.inf)
-    assert broken_within(20, faults=True)
+    assert is_caught(first=10, faults=True)

@@ -332,14 +332,14 @@ def test_address_book_accepts_only_a_nodes_own_record() -> None:
 
 
 def test_the_address_book_is_bounded() -> None:
-    book = AddressBook(DirectoryLimits())
+    book = AddressBook(DirectoryLimits(max_nodes=8))
     members = [member(number) for number in range(3)]
     for node in members:
         book.add(node.id, node.record)
     book.add(members[0].id, members[0].record)
-    for number in range(3, DirectoryLimits().max_nodes + 1):
+    for number in range(3, 9):
         node = member(number)
         book.add(node.id, node.record)
-    assert len(book) == DirectoryLimits().max_nodes
+    assert len(book) == 8
     assert book.get(members[0].id) is not None
     assert book.get(members[1].id) is None

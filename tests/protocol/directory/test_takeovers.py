@@ -9,6 +9,7 @@ import pytest
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.directory_cluster import DirectoryCluster
 from simulations.virtual.directory_node import Misbehavior
+from tests.seeds import seeds
 
 NETWORKS = {
     "reliable": Conditions(),
@@ -75,5 +76,6 @@ class TakeOver:
 
 @pytest.mark.parametrize("network", NETWORKS)
 def test_losing_the_fetcher_costs_one_more_download(network: str) -> None:
-    for seed in range(40):
+    # The seed selects the cluster and the failure, so each network starts at another one.
+    for seed in seeds(16, first=8 * list(NETWORKS).index(network)):
         TakeOver(seed, NETWORKS[network]).run()

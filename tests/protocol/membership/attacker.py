@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from functools import cache
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -21,10 +22,12 @@ if TYPE_CHECKING:
 ATTACKER_ADDRESS: Address = ("192.0.2.66", 6666)
 
 
+@cache
 def key_number(number: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(hashlib.sha256(f"attacker {number}".encode()).digest())
 
 
+@cache
 def make_record(
     key: Ed25519PrivateKey, host: str = "192.0.2.66", incarnation: int = 1, flags: int = DIRECTOR
 ) -> SignedRecord:
@@ -57,9 +60,15 @@ class Attacker:
         self.send(to, Gossip(News(records, accusations)), sender)
 
     def ping(self, to: str, *records: bytes, sender: Address = ATTACKER_ADDRESS, padding: bytes = b"") -> int:
+        return self.send(to, self._make_ping(to, records, padding), sender)
+
+    def sealed_ping(self, to: str) -> bytes:
+        """Return a datagram that can be injected many times."""
+        return self.seal(encode(self._make_ping(to)))
+
+    def _make_ping(self, to: str, records: tuple[bytes, ...] = (), padding: bytes = b"") -> Ping:
         target = public_key_from_id(self.cluster.id_of(to))
-        ping = Ping(self.rng.randbytes(8), public_bytes(self.key), target, bytes(8), News(records), padding)
-        return self.send(to, ping, sender)
+        return Ping(self.rng.randbytes(8), public_bytes(self.key), target, bytes(8), News(records), padding)
 
     def accuse(self, name: str, *, key: Ed25519PrivateKey | None = None) -> Accusation:
         """Return an accusation against the current record of `name`."""

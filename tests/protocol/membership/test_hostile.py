@@ -241,9 +241,11 @@ def test_a_flood_from_one_source_is_dropped() -> None:
 def test_flood_from_many_sources_does_not_starve_members() -> None:
     cluster, attacker = cluster_with_attacker()
     cluster.run(30)
+    ann = cluster.network.nodes["ann"].address
     for second in range(10):
+        ping = attacker.sealed_ping("ann")
         for i in range(3000):
-            attacker.ping("ann", sender=(f"198.{18 + i % 2}.{i >> 8}.{i & 255}", second))
+            cluster.network.inject(ping, ann, sender=(f"198.{18 + i % 2}.{i >> 8}.{i & 255}", second))
         cluster.run(1)
     assert cluster["ann"].statistics().counters.over_rate >= 30_000 - UNVALIDATED_BURST - 10 * (
         UNVALIDATED_RATE + 100

@@ -8,6 +8,7 @@ from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, J
 from p2pmods.protocol.membership.table import MemberState
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.membership_cluster import MembershipCluster
+from tests.seeds import seeds
 
 FIVE = ["ann", "bob", "eve", "kim", "max"]
 TWELVE = [f"n{i}" for i in range(12)]
@@ -32,7 +33,7 @@ def test_a_single_node_is_a_member_of_its_swarm_and_sends_nothing() -> None:
 
 
 @BOTH_TRUST_MODES
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 def test_a_join_is_seen_by_all_within_three_seconds(seed: int, *, distrust_accusations: bool) -> None:
     cluster = converged_cluster(TWELVE, seed=seed, distrust_accusations=distrust_accusations)
     cluster.run(120)
@@ -116,7 +117,7 @@ def test_nodes_that_stall_often_do_not_declare_healthy_ones_dead() -> None:
 
 
 @pytest.mark.parametrize("links", [True, False])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
     cluster = converged_cluster(TWELVE, seed=seed, loss=0.05)
     if not links:
@@ -324,17 +325,17 @@ def test_an_idle_member_costs_less_than_half_a_kilobyte_a_second(count: int) -> 
 
 def test_the_same_seed_gives_the_same_history() -> None:
     def history(seed: int) -> str:
-        cluster = MembershipCluster(seed, TWELVE, Conditions(loss=0.1, duplicate=0.1, reorder=0.1, corrupt=0.1))
+        cluster = MembershipCluster(seed, FIVE, Conditions(loss=0.1, duplicate=0.1, reorder=0.1, corrupt=0.1))
         cluster.run(20)
-        cluster.network.crash("n2")
-        cluster.network.stall("n3", 5)
+        cluster.network.crash("eve")
+        cluster.network.stall("kim", 5)
         cluster.run(40)
         return cluster.network.trace.digest()
 
     assert history(1) == history(1) != history(2)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 def test_two_dead_nodes_that_restart_together_are_seen_alive(seed: int) -> None:
     """The second node contacts only the first, which does not know its old session. The rest consider it dead."""
     cluster = MembershipCluster(seed, ["a", "b", "c", "d"])

@@ -12,7 +12,6 @@ from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.team.document import Document
 from p2pmods.protocol.team.edits import Editor, claim_for, format_recovery_code, root_key
 from p2pmods.protocol.team.entries import (
-    MAX_ENTRIES,
     MAX_NUMBER,
     MAX_TEAM_ADDRESSES,
     Addresses,
@@ -186,12 +185,14 @@ def test_clock_that_is_a_day_wrong_is_tolerated_or_named(error):
     assert (refused.code, "clock" in str(refused)) == (REJECTED, True)
 
 
-def test_tampered_foreign_and_oversized_documents_are_rejected():
+def test_tampered_foreign_and_oversized_documents_are_rejected(monkeypatch):
     document, _ = office(BOB)
     data = encode_entries(document.entries.values())
     assert Document(TEAM, decode_entries(TEAM, data)).digest == document.digest
     entry = next(iter(document.entries.values()))
-    for team, bad in ((IDS[EVE], data), (TEAM, data[:-1]), (TEAM, encode_entries([entry] * (MAX_ENTRIES + 1)))):
+    monkeypatch.setattr("p2pmods.protocol.team.entries.MAX_ENTRIES", limit := len(document.entries))
+    assert len(decode_entries(TEAM, encode_entries([entry] * limit))) == limit
+    for team, bad in ((IDS[EVE], data), (TEAM, data[:-1]), (TEAM, encode_entries([entry] * (limit + 1)))):
         with pytest.raises(MalformedData):
             decode_entries(team, bad)
     for change in ({"signature": bytes(64)}, {"term": 7}, {"signer": IDS[EVE]}):

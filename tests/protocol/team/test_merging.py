@@ -6,19 +6,21 @@ Run more histories with P2PMODS_TEST_HISTORIES=2000.
 
 from __future__ import annotations
 
-import os
 import random
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import cache
 from itertools import combinations
 
 import pytest
 
+from p2pmods.protocol.team import redemption
 from p2pmods.protocol.team.edits import Editor, claim_for
 from p2pmods.protocol.team.redemption import Refusal, check_claim, open_ticket
 from tests.protocol.team.older_release import OlderView
 from tests.protocol.team.test_document import DAY, IDS, KEYS, NOW, ROOT, TEAM, office, secret
+from tests.seeds import seeds
 
 LISTINGS = ("remove", "approve", "dismiss", "settle")  # the edits that say who stays
 JOB = IDS[KEYS[-1]]
@@ -136,11 +138,21 @@ def check_policy(known, document):
     assert document.policies.has_conflict == (len(applied) > 1), "a conflict is not reported"
 
 
+@cache
+def claim_of_job(ticket):
+    return claim_for(ticket, JOB)
+
+
+@pytest.fixture(autouse=True)
+def _verify_each_claim_once(monkeypatch):
+    monkeypatch.setattr(redemption, "open_claim", cache(redemption.open_claim))
+
+
 def check_ci_values(known, document, tickets):
     for event in known.of("ci"):
         is_open = False
         with suppress(Refusal):
-            is_open = bool(open_ticket(document, JOB, claim_for(tickets[event], JOB)))
+            is_open = bool(open_ticket(document, JOB, claim_of_job(tickets[event])))
         if known.of("remove", subject=event.subject):
             assert not is_open, "a revoked CI value works"
         else:
@@ -377,7 +389,7 @@ class Team:
         pytest.fail("the machines keep changing the document")
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("P2PMODS_TEST_HISTORIES", "12"))))
+@pytest.mark.parametrize("seed", seeds(12))
 def test_no_merge_loosens_anything_or_expels_anyone_silently(seed):
     team = Team(seed)
     for _ in range(5):
