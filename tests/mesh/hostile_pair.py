@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -84,4 +85,6 @@ async def open_hostile_pair(world: World, directory: Path) -> AsyncIterator[Host
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         async with open_eve(directory / "eve", ann) as eve:
-            yield HostilePair(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))
+            pair = HostilePair(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))
+            pair.mesh._cold_start._quiet_since = -math.inf  # Ann need not wait half a second for more peers.
+            yield pair

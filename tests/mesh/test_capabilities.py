@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from p2pmods.protocol.directory.messages import CAPTIVE, FAILING, HAS_SUMDB, PROXY, UPLOADS, Claim, FetchYourself
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import replying
+from tests.mesh.limits import QUICK_FAILURE
 
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import Capabilities
@@ -21,6 +22,7 @@ async def claimed_capabilities(pair: HostilePair, answer: int) -> Capabilities:
     return claims[-1].capabilities
 
 
+@QUICK_FAILURE
 async def test_claim_reports_no_upstream_until_it_works_again(pair: HostilePair) -> None:
     pair.eve.handlers[Claim] = replying(FetchYourself(0))
     capabilities = await claimed_capabilities(pair, 200)

@@ -10,6 +10,7 @@ from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.links.pool import Links
 from p2pmods.testing import upstream_faults as faults
+from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.test_two_nodes import FROM_PEERS, download, fetch_all
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
@@ -107,6 +108,7 @@ async def test_leaf_downloads_while_another_leaf_fetches(world: World, cluster: 
     assert world.request_count("v1.0.0.zip") == 1
 
 
+@QUICK_FAILURE
 async def test_a_leaf_gets_by_hash_what_only_another_leaf_has(world: World, cluster: Cluster) -> None:
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "cache"))

@@ -64,6 +64,7 @@ from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, never_responding, refusing, replying, sending, versions_at
+from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
 from tests.proxy.fetch.test_prefetch import Command
@@ -165,6 +166,7 @@ async def test_mod_without_record_waits_for_the_database(pair: HostilePair) -> N
     assert response.content == genuine_mod
 
 
+@QUICK_FAILURE
 async def test_wrong_mod_is_not_served_while_the_database_is_unreachable(pair: HostilePair) -> None:
     module = pair.next_version()
     pair.world.upstream.fault("/sumdb/", faults.status(503))
@@ -412,6 +414,7 @@ async def test_returning_home_gets_one_more_chance(pair: HostilePair) -> None:
         await pair.eve.meet(pair.ann.node_id, Endpoint(host, int(port)))
 
 
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(first_retry_delay=0.2, max_retry_delay=0.2)))
 async def test_home_that_answers_adverts_is_unbanned(pair: HostilePair) -> None:
     """Its link may have survived a network outage of some seconds."""
     pair.eve.handlers |= {Claim: never_responding, Advert: refusing(64)}
@@ -505,6 +508,7 @@ async def test_home_of_an_older_version_may_grant_at_once(pair: HostilePair) -> 
     assert response.message == GrantIntentReply(None, (), ())
 
 
+@QUICK_FAILURE
 @pytest.mark.parametrize("way", ["too few", "of another kind", "holders that do not exist"])
 async def test_bad_lookup_response_during_an_outage_yields_not_found(pair: HostilePair, way: str) -> None:
     module = pair.next_version()

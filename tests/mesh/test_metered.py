@@ -22,7 +22,7 @@ HERE = Path(__file__).parent
 
 
 def python_command(program: str) -> tuple[str, ...]:
-    return (sys.executable, "-c", program)
+    return (sys.executable, "-I", "-S", "-c", program)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from p2pmods.protocol.wire.codec import encode
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.store.trust.evidence import SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash
+from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
@@ -46,11 +47,13 @@ async def join(client: Client, *others: Client, swarm: PrivateSwarm = OFFICE) ->
 
 
 async def members(client: Client, name: str = OFFICE.name) -> int:
-    return int({entry["name"]: entry["members"] for entry in (await client.status())["swarms"]}.get(name, -1))
+    swarms = (await client.control("GET", "peers"))["swarms"]
+    return int({entry["name"]: entry["members"] for entry in swarms}.get(name, -1))
 
 
 async def address(client: Client, name: str) -> str:
-    return str({entry["name"]: entry["address"] for entry in (await client.status())["swarms"]}[name])
+    swarms = (await client.control("GET", "peers"))["swarms"]
+    return str({entry["name"]: entry["address"] for entry in swarms}[name])
 
 
 async def wait_members(client: Client, count: int = 1, name: str = OFFICE.name) -> None:
@@ -167,6 +170,7 @@ async def test_private_modules_of_a_former_team_are_not_looked_up_in_the_sumdb(
     assert not world.request_count("widget")
 
 
+@QUICK_FAILURE
 async def test_teammates_are_asked_before_the_public_swarm(
     world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +230,7 @@ async def suggests_a_team(client: Client, sums: str | None) -> bool:
     return "`p2pmods team create NAME`" in response.text.splitlines()[-1]
 
 
+@QUICK_FAILURE
 async def test_team_hint_is_shown_only_to_a_node_without_teammates(world: World, cluster: Cluster) -> None:
     world.publish()
     ann = await cluster.start("ann", offline=True)
@@ -247,6 +252,7 @@ async def test_team_hint_is_not_shown_to_a_node_without_peers(world: World, clus
     assert not await suggests_a_team(bob, go_sum(world))
 
 
+@QUICK_FAILURE
 async def test_non_member_cannot_get_what_teammates_get(world: World, cluster: Cluster) -> None:
     ann, _ = await start_separate_nodes(world, cluster)
     await join(ann)
@@ -259,6 +265,7 @@ async def test_non_member_cannot_get_what_teammates_get(world: World, cluster: C
     assert (await members(ann), await members(eve)) == (0, 0), "the name alone gives no access"
 
 
+@QUICK_FAILURE
 async def test_private_paths_are_neither_requested_nor_uploaded(world: World, cluster: Cluster) -> None:
     ann, bob = await start_separate_nodes(world, cluster, private="example.org/acme")
     await join(ann)
@@ -279,6 +286,7 @@ async def test_teammates_share_the_private_paths_of_their_team(world: World, clu
     assert await get_zip(bob, world) == 200
 
 
+@QUICK_FAILURE
 async def test_peer_outside_the_team_is_refused_as_if_the_file_were_not_cached(
     world: World, cluster: Cluster
 ) -> None:
@@ -421,6 +429,7 @@ async def test_private_setting_overrides_team_patterns_with_a_note(world: World,
     assert await get_zip(bob, world) == 503
 
 
+@QUICK_FAILURE
 async def test_pause_applies_to_all_swarms_including_those_joined_later(world: World, cluster: Cluster) -> None:
     ann, bob = await start_separate_nodes(world, cluster)
     await ann.control("POST", "pause", {"paused": True})

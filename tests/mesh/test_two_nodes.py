@@ -28,6 +28,7 @@ from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
+from tests.mesh.limits import QUICK_FAILURE
 from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
 
@@ -206,6 +207,7 @@ async def test_modules_missing_from_the_sumdb_are_not_shared(world: World, clust
     assert await download(bob) == dict.fromkeys(KINDS, "upstream")
 
 
+@QUICK_FAILURE
 async def test_files_are_not_shared_before_they_are_verified(world: World, cluster: Cluster) -> None:
     world.publish()
     world.upstream.fault("/sumdb/", faults.status(503))

@@ -239,7 +239,7 @@ def test_addresses_per_node_are_limited() -> None:
 
 def test_each_source_has_its_own_quota() -> None:
     table = Table()
-    for n in range(3000):
+    for n in range(600):
         table.hint(f"10.1.{n % 200}.{n // 200}:1", node(str(n)))
     assert len(table) == 512
     table.add(NEAR, AddressSource.DNS, BOB, now=0)

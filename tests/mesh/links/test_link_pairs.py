@@ -267,14 +267,14 @@ async def test_small_response_overtakes_bulk_data(tmp_path: Path) -> None:
         ann, bob = await pools.start(), await pools.start()
         gate = trio.Event()
 
-        async def read_after_gate() -> int:
+        async def leave_unread() -> None:
             body = await ann.request(bob.node_id, GetBytes(40_000_000), deadline=soon())
             await gate.wait()
-            return await read_all(body)
+            await body.discard()
 
         async with trio.open_nursery() as nursery:
             for _ in range(4):
-                nursery.start_soon(read_after_gate)
+                nursery.start_soon(leave_unread)
             for number in range(20):
                 assert await ask(ann, bob, str(number)) == Echo(str(number))
             before = ann.statistics().peers[0].received

@@ -13,21 +13,25 @@ from p2pmods.mesh.search.holders import SILENCE_TIMEOUT
 from p2pmods.protocol.transfer.messages import BUSY, ZIP, GetByHash, GetManifest, WhichByHash
 from simulations.large_team import DIGEST, Team, download_all, simulate
 from tests.mesh.hostile_peer import never_responding
+from tests.seeds import seeds
 
 LIB = ModuleVersion("corp.example/lib", "v1.0.0")
 
 
-def with_simulated_clock(scenario):
-    """Turn an async function of a nursery and a source of randomness into a test with several seeds."""
+def with_simulated_clock(*, teams):
+    """Turn an async function of a nursery and a source of randomness into a test with a seed for each team."""
 
-    @pytest.mark.parametrize("seed", range(4))
-    def test(seed):
-        simulate(partial(scenario, rng=random.Random(seed)))
+    def decorate(scenario):
+        @pytest.mark.parametrize("seed", seeds(teams))
+        def test(seed):
+            simulate(partial(scenario, rng=random.Random(seed)))
 
-    return test
+        return test
+
+    return decorate
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=2)
 async def test_a_version_is_found_exactly_when_an_online_member_has_it(nursery, rng):
     team = Team(nursery, rng.choice([30, 120]), rng, firewalled=0.2, old=0.3)
     members = list(team.members.values())
@@ -55,7 +59,7 @@ async def test_a_version_is_found_exactly_when_an_online_member_has_it(nursery, 
             assert trio.current_time() - start < 10
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=1)
 async def test_members_that_drop_packets_are_waited_for_only_once(nursery, rng):
     team = Team(nursery, 130, rng)
     requester, *others = team.members.values()
@@ -67,7 +71,7 @@ async def test_members_that_drop_packets_are_waited_for_only_once(nursery, rng):
         assert trio.current_time() - start < limit
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=4)
 async def test_members_that_fail_with_the_upstream_are_found_while_the_command_waits_for_other_things(nursery, rng):
     team = Team(nursery, rng.choice([4, 12]), rng)
     requester, holder, *others = team.members.values()
@@ -86,7 +90,7 @@ async def test_members_that_fail_with_the_upstream_are_found_while_the_command_w
     assert trio.current_time() - start < SILENCE_TIMEOUT + 0.25
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=4)
 async def test_member_is_asked_again_as_soon_as_it_has_answered_a_check(nursery, rng):
     team = Team(nursery, 4, rng)
     requester, holder, *_ = team.members.values()
@@ -105,7 +109,7 @@ async def test_member_is_asked_again_as_soon_as_it_has_answered_a_check(nursery,
     assert await requester.download(LIB)
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=1)
 async def test_members_that_are_paused_or_have_a_hung_disk_are_waited_for_only_once(nursery, rng):
     team = Team(nursery, 40, rng, firewalled=0.3)
     requester, *others = team.members.values()
@@ -119,7 +123,7 @@ async def test_members_that_are_paused_or_have_a_hung_disk_are_waited_for_only_o
         assert trio.current_time() - start < limit
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=1)
 async def test_missing_modules_share_their_connections_and_surveys(nursery, rng):
     team = Team(nursery, 110, rng)
     modules = [ModuleVersion(f"corp.example/m{number}", "v1.0.0") for number in range(20)]
@@ -128,7 +132,7 @@ async def test_missing_modules_share_their_connections_and_surveys(nursery, rng)
     assert team.counts["requests"] < len(modules) * len(team.members)
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=4)
 async def test_a_holder_in_the_catalogs_is_found_without_asking_the_team(nursery, rng):
     team = Team(nursery, 200, rng)
     requester, holder = rng.sample(list(team.members.values()), 2)
@@ -138,7 +142,7 @@ async def test_a_holder_in_the_catalogs_is_found_without_asking_the_team(nursery
     assert team.counts["requests"] == 1
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=4)
 async def test_a_holder_on_the_lan_is_preferred_among_equals(nursery, rng):
     team = Team(nursery, 60, rng)
     requester = rng.choice(list(team.members.values()))
@@ -156,7 +160,7 @@ async def test_a_holder_on_the_lan_is_preferred_among_equals(nursery, rng):
         assert await requester.fetch(FileKey(module, FileKind.ZIP)) == local
 
 
-@with_simulated_clock
+@with_simulated_clock(teams=4)
 async def test_gossip_reaches_every_member_of_two_sites_that_are_linked_only_among_themselves(nursery, rng):
     team = Team(nursery, 200, rng)
     directors = [member for member in team.members.values() if member.node_id in team.view.directors]

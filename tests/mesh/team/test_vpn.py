@@ -30,6 +30,7 @@ from p2pmods.testing.upstream_faults import status
 from tests.builds.projects.samples import add_project, make_quick
 from tests.builds.replication import test_team as replication
 from tests.builds.replication.test_keeper import GADGET
+from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.samples import interface
 from tests.mesh.team.test_document_sync import create, impatient, invite, start, sync  # noqa: F401 (a fixture)
 from tests.mesh.team.test_secret_rotation import team_mesh
@@ -91,6 +92,7 @@ def count_bytes(limiter):
     return counts
 
 
+@QUICK_FAILURE
 @SIZES
 @pytest.mark.parametrize("remote", ["sender", "receiver"])
 @pytest.mark.parametrize("fault", [None, status(500), status(404)], ids=["fine", "500", "404"])

@@ -31,6 +31,7 @@ from p2pmods.protocol.wire.codec import encode, evolve
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import never_responding
+from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.test_two_nodes import files_asked
 from tests.polling import wait_until
 from tests.world import WIDGET, Client, Cluster, World, wait_until_connected, zip_h1
@@ -129,6 +130,7 @@ async def test_pinned_file_is_served_only_to_commands_whose_go_sum_lists_it(worl
 RUN_ADVICE = "`p2pmods run -- go build ./...`"
 
 
+@QUICK_FAILURE
 async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, cluster: Cluster) -> None:
     ann, bob = await start_pair(world, cluster)
     assert RUN_ADVICE in (await bob.file(WIDGET, "zip")).text.splitlines()[-1]
@@ -156,6 +158,7 @@ async def test_why_reports_the_provider_of_a_pinned_file(world: World, cluster: 
     assert (pinned["source"]["kind"], pinned["source"]["id"]) == ("peer", ann.node_id)
 
 
+@QUICK_FAILURE
 async def test_different_hash_in_go_sum_gets_nothing(world: World, cluster: Cluster) -> None:
     _ann, bob = await start_pair(world, cluster)
     wrong = go_sum(world).replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
@@ -172,6 +175,7 @@ async def test_toolchain_still_requires_a_proof(world: World, cluster: Cluster) 
     assert (await get(toolchain, "mod")).status_code == 503
 
 
+@QUICK_FAILURE
 async def test_public_peer_is_asked_only_for_hashes_with_a_proof(world: World, cluster: Cluster) -> None:
     """A cloned project can have any go.sum, and a network operator can block the checksum database."""
     ann, bob = await start_pair(world, cluster)
