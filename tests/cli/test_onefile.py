@@ -52,6 +52,7 @@ def test_node_that_does_not_become_ready_is_killed(tmp_path: Path, monkeypatch: 
 
 
 @on_posix
+@pytest.mark.usefixtures("node_processes")
 def test_node_that_does_not_exit_is_killed(tmp_path: Path) -> None:
     with start_launcher("echo it lives >&2") as process:
         node_lease._stop(tmp_path, process, CommandLimits(stop_timeout=0.1))
