@@ -17,7 +17,7 @@ import trio
 
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.settings import SETTINGS
-from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.control.importing import ImportOutcome
 from p2pmods.protocol.membership.table import MemberState
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict
@@ -184,6 +184,7 @@ async def record_routes(recorder):
         await request("HEAD", f"/{GREET.path}/{route}")
         response = await request("GET", f"/{GREET.path}/{route}")
     recorder.lines.update(f"header {name}" for name in response.headers)
+    await request("GET", f"/{FileKey(COLOR, FileKind.ZIP).url_path}")  # Whether `get` gets a 403 depends on timing.
     for route in ("supported", "latest", f"lookup/{GREET}"):
         await request("GET", f"/sumdb/sum.test.example/{route}")
     for route in ("/", "/-/healthz", f"/cached-only/{GREET.path}/@v/v1.0.0.zip", "/-/api/v1/absent"):
