@@ -21,7 +21,7 @@ from p2pmods.protocol.identity.records import Endpoint, open_record
 from p2pmods.protocol.roles.messages import DialBack
 from p2pmods.protocol.wire.codec import decode, encode
 from tests.fuzz_requests import PATHS, TEXTS, VERSIONS
-from tests.test_protocol_docs import EXAMPLES, MESSAGES
+from tests.test_protocol_docs import EXAMPLES, messages
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 MAX_ATTEMPTS: Final = 20
 NUMBERS: Final = (0, 1, 2, 7, 8, 64, 255, 256, 2**31, 2**32, 2**48, 2**63 - 1, 2**63, 2**64 - 1)
 _VERSIONED: Final = re.compile(r"[^@]+@v[^@]+")
+MESSAGES: Final = messages()
 NAMES: Final = sorted(MESSAGES)
 
 

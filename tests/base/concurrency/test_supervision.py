@@ -125,7 +125,7 @@ def test_internal_error_is_logged_once_with_its_innermost_p2pmods_line(internal_
         with error_boundary("reading"):
             parse_info(None)  # type: ignore[arg-type]
     assert len(internal_errors) == 1
-    assert re.search(r"^internal error in reading: .* \(gomod/info\.py:\d+\)$", internal_errors[0])
+    assert re.search(r"^internal error in reading: .* \(go/gomod/info\.py:\d+\)$", internal_errors[0])
 
 
 @pytest.mark.parametrize("error", [StoreError("expected"), RuntimeError("simulated bug")])

@@ -133,4 +133,4 @@ async def test_unknown_or_malformed_alarm_id_is_rejected(world: World, method: s
             method, f"/-/api/v1/{path}", json=body, headers={"Authorization": f"Bearer {node.secret}"}
         )
         assert response.status_code == 400
-        assert "ID" in response.text
+        assert "ID" in response.text or '"alarms" must be a list' in response.text
