@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import time
@@ -31,21 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Generator, Iterator
 
 TESTS: Final = Path(__file__).parent
-SIMULATED: Final = (
-    "test_histories.py",
-    "test_hostile.py",
-    "test_leases.py",
-    "test_slow_peer.py",
-    "test_scenarios.py",
-    "test_takeovers.py",
-)  # These run on the virtual network, and are too slow for the `quick` marker.
 QUICK: Final = ("config", "go", "protocol", "test_architecture.py", "test_docs.py")
-# The directories whose tests run several nodes or processes each. They are `slow`, except for the MAIN_PATHS.
-SLOW: Final = (
-    *("builds/buildcache", "builds/replication", "cli/modules", "mesh", "mesh/team", "mesh/transfer"),
-    *("simulations/lab", "simulations/parity", "simulations/virtual"),
-)
-MAIN_PATHS: Final = ("test_check.py", "test_document_sync.py", "test_init.py", "test_team.py", "test_two_nodes.py")
+SLOW_FILE: Final = re.compile(rb"^pytestmark = (\[\s*)?pytest\.mark\.slow\b", re.MULTILINE)
 # These set limits without the `limits` marker.
 SHORT_TIMEOUTS: Final = ("base/httpd/", "sources/sumdb_client/", "sources/upstream/")
 
@@ -185,24 +173,26 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     return (os.cpu_count() or 1) + 1
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a file whose tests would all be left out as slow. Every worker would spend seconds on those."""
+    if not config.option.markexpr.startswith("not slow and") or not collection_path.match("test_*.py"):
+        return None
+    return True if SLOW_FILE.search(collection_path.read_bytes()) else None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Add the markers. Leave out the slow tests, unless the command names a path or that marker."""
+    """Add the markers that follow from others, and order the tests."""
     for item in items:
-        parts = item.path.relative_to(TESTS).parts
-        if parts[0] in QUICK and parts[-1] not in SIMULATED and not item.get_closest_marker("go"):
+        folder = item.path.relative_to(TESTS).parts[0]
+        if folder in QUICK and not any(map(item.get_closest_marker, ("go", "slow"))):
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
-        is_in_slow_folder = "/".join(parts[:-1]) in SLOW or parts[:2] == ("cli", "commands")
-        is_slow = parts[-1] in SIMULATED or (is_in_slow_folder and parts[-1] not in MAIN_PATHS)
-        if is_slow and not any(map(item.get_closest_marker, ("live", "onefile", "wine"))):
-            item.add_marker(pytest.mark.slow)
-    if config.args_source != pytest.Config.ArgsSource.ARGS and "slow" not in config.option.markexpr:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("slow")])
-        items[:] = [item for item in items if not item.get_closest_marker("slow")]
     if (seed := config.getoption("shuffle")) is not None:
         items.sort(key=lambda item: _shuffled_position(item, seed))
+    else:
+        items.sort(key=lambda item: item.get_closest_marker("waits") is None)
 
 
 def _shuffled_position(item: pytest.Item, seed: int) -> tuple[float, float]:

@@ -2,7 +2,7 @@
 
 To send more requests with a different seed, run:
 
-    FUZZ_REQUESTS=100000 FUZZ_SEED=7 python -m pytest -n 0 tests/test_fuzz_requests.py
+    FUZZ_REQUESTS=100000 FUZZ_SEED=7 python -m pytest -n 0 -m "" tests/test_fuzz_requests.py
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from tests.world import WIDGET
 if TYPE_CHECKING:
     from tests.fuzz_requests import FuzzedRequest
     from tests.world import Client, World
+
+pytestmark = pytest.mark.slow
 
 COUNT: Final = int(os.environ.get("FUZZ_REQUESTS", "900"))
 SEED: Final = int(os.environ.get("FUZZ_SEED", "1"))

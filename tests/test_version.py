@@ -71,6 +71,7 @@ def test_commits_have_distinct_increasing_versions_that_peers_accept(checkout: P
     assert not is_older(first, same_second)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_versions_of_a_history_with_releases_sort_in_its_order(checkout: Path, tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

@@ -436,6 +436,7 @@ def test_node_json_is_ignored_if_another_server_responds_on_its_port(tmp_path: P
             thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="/proc")
 def test_process_listening_on_a_port_is_identified(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:

@@ -57,6 +57,7 @@ def test_completion_imports_none_of_the_heavy_packages() -> None:
     assert done.stdout.splitlines() == ["plain,peers", "[]"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("bash") is None, reason="needs bash")
 def test_bash_source_script_enables_completion(tmp_path: Path) -> None:
     command = tmp_path / "p2pmods"

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
     from tests.world import World
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = (ModuleVersion("example.com/large", version) for version in ("v1.0.0", "v1.1.0"))
 FILES = {f"file{number}": Random(number).randbytes(20_000) for number in range(20)}
 ZIPS = {OLD: make_module_zip(OLD, FILES), NEW: make_module_zip(NEW, FILES | {"file3": b"changed"})}

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 PROXY = "https://corp.example,direct"
 OFFICE = PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example"))

@@ -22,7 +22,7 @@ from tests.cli.sandbox import Sandbox
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="systemd")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="systemd")]
 
 SYSTEMCTL = '#!/bin/sh\ncase "$*" in *is-active*) exit 1; esac\n'
 # Like the real one, it knows a user who is logged out only if that user lingers.

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 
 @pytest.fixture

@@ -98,6 +98,7 @@ def test_the_lists_of_commands_import_few_modules() -> None:
     assert count_own(loaded) <= 35
 
 
+@pytest.mark.slow
 async def test_the_status_of_a_running_node_imports_few_modules(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +109,7 @@ async def test_the_status_of_a_running_node_imports_few_modules(
     assert count_own(loaded) <= 150
 
 
+@pytest.mark.slow
 def test_the_help_of_a_command_imports_neither_trio_nor_the_node() -> None:
     loaded = modules_after(*(f"{command.path} --help" for command in COMMANDS))
     assert not loaded & {"trio", "p2pmods.node.assembly"}
@@ -163,6 +165,7 @@ def test_broken_pipe_prints_no_error(tmp_path: Path) -> None:
     assert done.returncode == 1
 
 
+@pytest.mark.slow
 def test_broken_pipe_before_the_node_is_ready_prints_no_error(tmp_path: Path) -> None:
     read, write = os.pipe()
     os.close(read)
@@ -172,6 +175,7 @@ def test_broken_pipe_before_the_node_is_ready_prints_no_error(tmp_path: Path) ->
     assert (done.stderr, done.returncode) == (b"", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no full device")
 @pytest.mark.parametrize("command", ["config", "--help", "status"])
 @pytest.mark.posix("/dev/full")
@@ -220,6 +224,7 @@ def test_exit_status_identifies_the_terminating_signal(
     assert run([]) == status
 
 
+@pytest.mark.slow
 @pytest.mark.posix("Windows has no termination signals")
 @pytest.mark.parametrize("signal_name", ["SIGTERM", "SIGHUP", "SIGINT"])
 def test_terminated_command_leaves_no_temporary_files(signal_name: str, tmp_path: Path) -> None:
@@ -257,6 +262,7 @@ def test_text_that_the_encoding_of_stdout_lacks_is_escaped() -> None:
     assert "b\\xfccher.example" in done.out
 
 
+@pytest.mark.slow
 @pytest.mark.posix("ENAMETOOLONG")
 def test_os_error_is_one_line_that_names_the_file() -> None:
     done = p2pmods_in_process("check", "x" * 5000)

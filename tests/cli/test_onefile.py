@@ -134,6 +134,7 @@ def test_directory_of_another_user_is_kept(unpacked: Callable[..., Path], monkey
     assert theirs.exists()
 
 
+@pytest.mark.slow
 def test_licenses_of_all_bundled_components_are_printed() -> None:
     output = p2pmods_in_process("--licenses").out
     for name in ("trio", "cryptography", "Python"):

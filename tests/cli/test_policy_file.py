@@ -14,6 +14,8 @@ from p2pmods.base.errors import UserError
 from p2pmods.cli.commands.teams.policy_file import print_difference, print_policy, read_policy_file, restore_lines
 from p2pmods.config.team_policy import MAX_POLICY_SIZE, parse_policy
 
+pytestmark = pytest.mark.slow
+
 HIDDEN = "\u00a0\u0085\u009b\u2028\u202e\u200b\u3000\ufeff\U000e0041"
 RULE = '[[deny]]\nmodule = "example.com/new"\n'
 

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from tests.cli.runner import CommandResult
 
+pytestmark = pytest.mark.slow
+
 # `go` resolves github.com paths without contacting the host.
 SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")
 

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 URLS = [
     "https://ada:hunter2@modules.corp.example/?sig=abc123",
     "https://ada:hunter2@modules.corp.example/go,https://modules.corp.example/?sig=abc123|direct",

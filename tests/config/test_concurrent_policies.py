@@ -81,6 +81,7 @@ def save(data: Path, texts: list[str]) -> SavedDocument:
     return saved
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partial_wildcards", [(), ("a*", "?b")])
 def test_a_version_must_pass_every_policy(tmp_path: Path, partial_wildcards: tuple[str, ...]) -> None:
     config = load_config({"data": str(tmp_path)}, {}, dict)

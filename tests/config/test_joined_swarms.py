@@ -46,6 +46,7 @@ patterns = st.lists(st.from_regex(r"(\*\.)?[a-z]{1,9}\.example(/[A-Za-z0-9*?]{1,
 addresses = st.builds(Address, st.ip_addresses().map(str), st.integers(1, 65535))
 
 
+@pytest.mark.slow
 @settings(deadline=None)  # Generating the first pattern in a process is slow.
 @given(names, st.binary(min_size=32, max_size=32), st.lists(addresses, max_size=4), patterns)
 def test_invite_round_trips(name: str, secret: bytes, peers: list[Address], patterns: list[str]) -> None:

@@ -83,6 +83,7 @@ def paths(hosts: list[str], elements: list[str]) -> st.SearchStrategy[str]:
     return st.builds(lambda host, parts: "/".join([host, *parts]), st.sampled_from(hosts), rest)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=200, deadline=None)
 @given(
     st.lists(

@@ -47,6 +47,7 @@ def test_goprivate_does_not_exclude_paths_from_sharing() -> None:
     assert SharedPaths.from_config(explicit, [TEAM]).owner("git.corp.example/a") is None
 
 
+@pytest.mark.slow
 def test_team_takes_only_the_goprivate_patterns_that_are_not_public() -> None:
     patterns, notes = team_patterns_from_goprivate(
         "*,git.corp.example, github.com/corp,github.com,none,b\u00fcro.example"

@@ -53,6 +53,7 @@ def random_pieces(random: Random) -> list[Piece]:
     return pieces
 
 
+@pytest.mark.slow
 def test_an_edit_of_a_random_file_changes_only_its_own_lines() -> None:
     for seed in range(500):
         random = Random(seed)

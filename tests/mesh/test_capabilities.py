@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from p2pmods.protocol.directory.messages import CAPTIVE, FAILING, HAS_SUMDB, PROXY, UPLOADS, Claim, FetchYourself
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import replying
@@ -12,6 +14,8 @@ from tests.mesh.limits import QUICK_FAILURE
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import Capabilities
     from tests.mesh.hostile_pair import HostilePair
+
+pytestmark = pytest.mark.slow
 
 
 async def claimed_capabilities(pair: HostilePair, answer: int) -> Capabilities:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.claimant import ClaimAction
     from tests.world import Client, Cluster, World
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def behind_a_portal(room: Cluster, *others: Client) -> AsyncIterator[tuple[Client, FakeUpstream]]:

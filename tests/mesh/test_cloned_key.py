@@ -30,6 +30,7 @@ async def start_from_image(world: World, room: Cluster, name: str, *others: Clie
     return client
 
 
+@pytest.mark.slow
 async def test_cloned_nodes_get_different_keys_and_work(world: World, cluster: Cluster) -> None:
     world.publish()
     ann = await cluster.start("ann")

@@ -22,12 +22,15 @@ from tests.polling import wait_until
 from tests.world import WIDGET
 
 DIRECTORS = 5
-pytestmark = pytest.mark.limits(
-    mesh=MeshLimits(
-        seats=Seats(crowd_threshold=DIRECTORS, target=DIRECTORS),
-        links=LinkLimits(leaf_idle_timeout=0.0, idle_check_interval=1000),
-    )
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.limits(
+        mesh=MeshLimits(
+            seats=Seats(crowd_threshold=DIRECTORS, target=DIRECTORS),
+            links=LinkLimits(leaf_idle_timeout=0.0, idle_check_interval=1000),
+        )
+    ),
+]
 
 
 def view(client):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
 import trio
 
 from tests.mesh.test_two_nodes import FROM_PEERS, download
@@ -12,6 +13,8 @@ from tests.world import WIDGET, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from tests.world import Cluster, World
+
+pytestmark = pytest.mark.slow
 
 
 @on_linux

@@ -7,6 +7,7 @@ from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+import pytest
 import trio
 
 from p2pmods.base.errors import PeerError
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_peer import Eve
     from tests.world import Client, World
+
+pytestmark = pytest.mark.slow
 
 COUNT: Final = int(os.environ.get("ODD_MESSAGES", "900"))
 SEED: Final = int(os.environ.get("ODD_SEED", "1"))

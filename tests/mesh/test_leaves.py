@@ -19,6 +19,8 @@ from tests.world import WIDGET, Client, Cluster, World, noise, wait_offered, zip
 if TYPE_CHECKING:
     import socket
 
+pytestmark = pytest.mark.slow
+
 LEAVES = ("leo", "mia")
 
 

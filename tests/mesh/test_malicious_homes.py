@@ -74,6 +74,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_pair import HostilePair
 
+pytestmark = pytest.mark.slow
+
 EVIL_MOD = b"module example.org/evil\n"
 
 

@@ -19,6 +19,8 @@ from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
 from tests.world import Client, Cluster, World, zip_h1
 
+pytestmark = pytest.mark.slow
+
 LIB = ModuleVersion("corp.example/lib", "v1.2.0")
 TEAM = PrivateSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
 

@@ -16,6 +16,8 @@ from tests.world import WIDGET, Client, Cluster, World, zip_h1
 if TYPE_CHECKING:
     from p2pmods.go.gomod.module import ModuleVersion
 
+pytestmark = pytest.mark.slow
+
 MOVED = b"package lib // the tag was moved\n"
 
 

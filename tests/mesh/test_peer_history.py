@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory import metadata_and_lookups
 from p2pmods.mesh.directory.metadata_and_lookups import LastSeen, Sighting
@@ -48,6 +50,7 @@ def test_last_provider_is_remembered() -> None:
     assert seen.last(ZIP) == Sighting(ANN, 1000.0)
 
 
+@pytest.mark.slow
 def test_last_providers_are_limited() -> None:
     seen = LastSeen(lambda: 1000.0)
     for number in range(metadata_and_lookups.MAX_SIGHTINGS + 1):

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.mesh.transfer.receiver import ByteSink
 
+pytestmark = pytest.mark.slow
+
 OFFICE = PrivateSwarm("office", b"\x0f" * 32)
 
 

@@ -88,6 +88,7 @@ async def test_credentials_are_never_used_for_peers(
     assert (await pair.ann.file(module, "mod")).status_code == 200  # The user's own `go` is still served.
 
 
+@pytest.mark.slow
 async def test_relay_needs_a_proof_without_credentials(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda _client, _base: False)
     module = pair.next_version()
@@ -100,6 +101,7 @@ async def test_relay_needs_a_proof_without_credentials(pair: HostilePair, monkey
 # The store.
 
 
+@pytest.mark.slow
 async def test_files_fetched_for_peers_are_not_written_to_disk(
     pair: HostilePair, homed_version: Callable[..., ModuleVersion]
 ) -> None:

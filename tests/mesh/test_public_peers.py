@@ -208,6 +208,7 @@ async def test_idle_half_open_connections_are_evicted_for_new_ones(tmp_path: Pat
                 sock.close()
 
 
+@pytest.mark.slow
 async def test_existing_link_survives_ten_thousand_connections(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
         ann, bob = await pools.start(), await pools.start()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import httpx
+import pytest
 
 from tests.mesh.test_private_swarms import TEAM, join, wait_members
 from tests.mesh.transfer.test_by_hash import command, go_sum
@@ -12,6 +13,8 @@ from tests.world import WIDGET, Cluster, World, quick_zip
 
 if TYPE_CHECKING:
     from typing import Any
+
+pytestmark = pytest.mark.slow
 
 
 async def test_teammate_gets_a_published_module(world: World, cluster: Cluster) -> None:

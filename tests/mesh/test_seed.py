@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_peer import Eve
     from tests.world import Client, Cluster, World
 
+pytestmark = pytest.mark.slow
+
 SMALL = ModuleVersion("example.org/acme/small", "v1.2.3")
 PLAIN = ModuleVersion("example.org/acme/plain", "v1.0.0")
 UNPROVEN = ModuleVersion("example.org/acme/unproven", "v1.0.0")

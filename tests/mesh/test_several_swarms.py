@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from tests.world import Client, Cluster, World
 
+pytestmark = pytest.mark.slow
+
 LAB = PrivateSwarm("lab", b"\xee" * 32)
 ZIP = FileKey(WIDGET, FileKind.ZIP)
 SIZES = pytest.mark.parametrize("size", [100, 1_500_000], ids=["whole", "in pieces"])

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
     from tests.mesh.hostile_pair import HostilePair
 
+pytestmark = pytest.mark.slow
+
 SECRET = ModuleVersion("corp.example/secret/widget", "v1.0.0")
 
 

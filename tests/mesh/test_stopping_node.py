@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_pair import HostilePair
     from tests.world import Client, Cluster, World
 
+pytestmark = pytest.mark.slow
+
 
 def slowly(size: int, seconds: float) -> faults.Fault:
     return faults.trickle(size // 20, seconds / 20)

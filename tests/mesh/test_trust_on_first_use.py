@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
     from tests.world import Client, Cluster, World
 
+pytestmark = pytest.mark.slow
+
 MOVED = f"module {LIB.path}\n\n// moved\n".encode()
 
 

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.store.trust.file_verification import ExpectedHash
 
+pytestmark = pytest.mark.slow
+
 KINDS = ("info", "mod", "zip")
 
 

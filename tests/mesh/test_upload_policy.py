@@ -109,6 +109,7 @@ def can_upload(pair: HostilePair) -> bool:
     return bool(pair.mesh.context.capabilities().flags & UPLOADS)
 
 
+@pytest.mark.slow
 async def test_nothing_is_shared_over_a_vpn(pair: HostilePair) -> None:
     module = pair.next_version()
     await cache_module(pair, module)
@@ -127,6 +128,7 @@ async def test_nothing_is_shared_over_a_vpn(pair: HostilePair) -> None:
     assert (await body(pair.eve, pair.ann, metadata_request))[0] == MetadataHead(READY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["over a VPN", "paused", "on a weak battery"])
 async def test_paused_node_does_not_reveal_its_files(pair: HostilePair, how: str) -> None:
     module = pair.next_version()
@@ -159,6 +161,7 @@ async def test_paused_node_does_not_reveal_its_files(pair: HostilePair, how: str
     assert head == HeadBundle(pair.world.log.head(), ())  # The head is the same everywhere, so it reveals nothing.
 
 
+@pytest.mark.slow
 async def test_stored_files_are_not_revealed_over_a_vpn(pair: HostilePair) -> None:
     """Eve is the home of some of the files."""
     pair.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
@@ -183,6 +186,7 @@ async def test_teams_and_an_explicit_limit_allow_vpns(pair: HostilePair, monkeyp
     assert mesh.policy.vpn_addresses == frozenset()
 
 
+@pytest.mark.slow
 async def test_node_reports_why_it_does_not_share(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     module = pair.next_version()
     await cache_module(pair, module)
@@ -206,6 +210,7 @@ async def test_node_reports_why_it_does_not_share(pair: HostilePair, monkeypatch
     assert (await pair.ann.get(FileKey(module, FileKind.ZIP))).status_code == 200
 
 
+@pytest.mark.slow
 async def test_node_that_does_not_share_sends_no_pieces(pair: HostilePair) -> None:
     """Pieces go neither to new followers nor to existing ones."""
     module = pair.world.publish(pair.versions(), text=noise(8 * PIECE_THRESHOLD))

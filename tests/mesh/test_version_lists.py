@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.transfer.messages import Versions
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, Client, Cluster, World, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
-    import pytest
-
     from p2pmods.mesh.directory.neighbor_queries import NeighborVersions
+
+pytestmark = pytest.mark.slow
 
 LIST = "/example.org/acme/widget/@v/list"
 NEXT = ModuleVersion(WIDGET.path, "v1.1.0")

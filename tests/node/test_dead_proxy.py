@@ -14,6 +14,8 @@ from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from tests.world import WIDGET, open_cluster, wait_until_connected
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def dead_proxy():

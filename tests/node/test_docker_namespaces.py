@@ -16,7 +16,7 @@ from p2pmods.config.values import Address
 from tests.mesh.discovery.test_mdns_namespaces import ip, skip_reason
 from tests.polling import wait_until_sync
 
-pytestmark = pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
 
 DEFAULT = "172.17.0.1"
 COMPOSE = "br-0123456789ab"

@@ -28,7 +28,7 @@ def open_to_others(data: Path) -> set[str]:
     return {path.name for path in data.iterdir() if stat.S_IMODE(path.lstat().st_mode) & 0o077}
 
 
-pytestmark = pytest.mark.posix("POSIX permissions")
+pytestmark = [pytest.mark.slow, pytest.mark.posix("POSIX permissions")]
 
 
 async def test_data_directory_with_loose_permissions_is_made_private_again(world: World, tmp_path: Path) -> None:

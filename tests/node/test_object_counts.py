@@ -52,6 +52,7 @@ def count_objects() -> Counter[str]:
     return counts
 
 
+@pytest.mark.slow
 @pytest.mark.limits(
     mesh=MeshLimits(swarms=SwarmLimits(private_poll_interval=0.02)), sessions=SessionLimits(max_sessions=2)
 )
@@ -90,6 +91,7 @@ async def test_twice_the_work_leaves_the_same_objects(world):
         assert added == {}
 
 
+@pytest.mark.slow
 async def test_missing_files_that_peers_request_leave_no_traceback(world):
     async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")

@@ -12,6 +12,8 @@ from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from tests.polling import wait_until
 from tests.world import WIDGET, open_world
 
+pytestmark = pytest.mark.slow
+
 SECRET = ModuleVersion("git.corp.example/team/secret", "v1.0.0")
 LISTS = {"private": "git.corp.example", "no_proxy": "git.corp.example", "no_sumdb": "git.corp.example"}
 

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
 
+pytestmark = pytest.mark.slow
+
 MAX_STEPS = 10_000  # more scheduler steps than any startup takes
 HANG_TIMEOUT = 20.0  # seconds after which the node counts as hung
 

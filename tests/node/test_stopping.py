@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
     from trio.testing import MockClock
 
+pytestmark = pytest.mark.slow
+
 AUTOJUMP_THRESHOLD = 0.2  # Real seconds of inactivity after which the mock clock jumps to the next deadline.
 
 

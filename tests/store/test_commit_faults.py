@@ -78,6 +78,7 @@ def break_commits(template: Path, mode: str, *wrapper: str) -> tuple[dict[str, b
     return {path.name: check_old_or_new(path) for path in results.iterdir()}, done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="kills forked processes")
 def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path) -> None:
     outcomes, _ = break_commits(template, "steps")
@@ -101,6 +102,7 @@ def strace(faults: dict[str, str]) -> list[str]:
     return command
 
 
+@pytest.mark.slow
 def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path) -> None:
     outcomes, _ = break_commits(template, "kills", *strace(dict.fromkeys(IDLE_CALLS, "signal=KILL")))
     assert not outcomes["fsync-1"]
@@ -108,6 +110,7 @@ def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path
     assert any(outcomes.values())
 
 
+@pytest.mark.slow
 def test_disk_error_in_any_system_call_is_reported_clearly(template: Path) -> None:
     faults = {call: f"error={name}" for call, name in ERRORS.items()}
     outcomes, output = break_commits(template, "errors", *strace(faults))

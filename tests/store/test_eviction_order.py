@@ -96,6 +96,7 @@ ZIPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(zips=ZIPS, limit=st.integers(1, 10**10), others=st.integers(0, 10**9), data=st.data())
 def test_selection_is_always_safe_sufficient_and_ordered(
     zips: list[StoredZip], limit: int, others: int, data: st.DataObject

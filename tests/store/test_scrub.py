@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import pytest
 import trio
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -14,8 +15,6 @@ from tests.store.samples import WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    import pytest
 
     from p2pmods.store.store import Store
     from tests.clocks import ManualClock
@@ -53,6 +52,7 @@ async def test_file_is_scrubbed_again_only_after_the_interval(
     assert (await store.scrub()).files == 3
 
 
+@pytest.mark.slow
 async def test_clock_jump_of_ten_years_only_causes_a_reread(
     store: Store, clock: ManualClock, autojump_clock: object
 ) -> None:

@@ -219,6 +219,7 @@ def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., obj
     return fail, remaining
 
 
+@pytest.mark.slow
 @pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(restart_delay=0.0)))
 async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
     world: World, monkeypatch: pytest.MonkeyPatch, internal_errors: list[str]
@@ -247,6 +248,7 @@ async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
     assert internal_errors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["ingest_peer_metadata", "ingest_peer_zip", "claim"])
 async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
     world: World, monkeypatch: pytest.MonkeyPatch, internal_errors: list[str], name: str

@@ -109,6 +109,7 @@ def test_ambiguous_path_is_rejected(sent: str) -> None:
         decode_path(sent)
 
 
+@pytest.mark.slow
 @given(st.text(alphabet="/%0123456789abcdefABCDEF.!@+", max_size=30))
 def test_decoding_keeps_the_segments(sent: str) -> None:
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -48,6 +49,7 @@ REQUESTS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(st.lists(st.lists(REQUESTS, min_size=1, max_size=4).map(b"".join), min_size=1, max_size=6))
 def test_responses_are_identical_with_and_without_the_fast_path(writes: list[bytes]) -> None:

@@ -171,6 +171,7 @@ PIECES = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     st.lists(st.lists(st.one_of(PIECES, st.binary(max_size=40)), max_size=5).map(b"".join), min_size=1, max_size=6)

@@ -32,6 +32,7 @@ class Endless:
         return await hello(request)
 
 
+@pytest.mark.slow
 async def test_a_response_that_the_client_reads_slowly_is_finished(mock_clock: MockClock) -> None:
     async def large(_request: Request) -> Response:
         return Response(200, [], bytes(48 << 20) + b"end")

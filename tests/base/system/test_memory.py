@@ -11,6 +11,8 @@ import pytest
 
 from p2pmods.base.system import memory
 
+pytestmark = pytest.mark.slow
+
 # Every 16th block stays, so that `free` cannot shrink the heap by itself.
 SCRIPT = """
 from p2pmods.base.system.memory import release_free_memory

@@ -30,6 +30,7 @@ TEXTS = (
 PRINTED = st.characters(codec="utf-8", exclude_categories=("C", "Z"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", TEXTS)
 @given(password=st.text(PRINTED).filter(lambda text: not set("/?#").intersection(text)))
 def test_no_text_shows_a_password(text: str, password: str) -> None:

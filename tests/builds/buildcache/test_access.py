@@ -12,7 +12,7 @@ from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, sou
 from tests.builds.buildcache.team import HIGH, LOW, SHARED, Team
 from tests.world import open_cluster, zip_h1
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 
 async def request(machine, server, message):

@@ -14,7 +14,7 @@ from tests.mesh.test_private_swarms import OFFICE, join, members
 from tests.node.api.test_mesh_control import metric
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 
 @pytest.mark.posix("signals")

@@ -73,6 +73,7 @@ async def test_switch_is_noticed_promptly_after_a_long_wait(tmp_path, directory,
             enable(data, trimpath=False)
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.posix("exec")
 @pytest.mark.limits(build_cache=BuildCacheLimits(disabled_poll_interval=0.05, scan_interval=0.05))
@@ -90,6 +91,7 @@ async def test_shell_that_execs_go_is_detected(team):
     await wait_for_go(partial(ann.has_all, SHARED))
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(team, ann):
     bob = await team.machine("bob")
@@ -112,6 +114,7 @@ async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(te
     await wait_for_go(is_deleted)
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.posix("symbolic links")
 async def test_listing_a_build_neither_writes_to_its_cache_nor_recreates_it(tmp_path):

@@ -26,7 +26,7 @@ from p2pmods.protocol.buildcache import GetCompiled, unpack_attestations
 from p2pmods.protocol.wire.frames import FrameDecoder, FrameKind
 from tests.builds.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, wait_for_go
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 
 async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(team, ann):

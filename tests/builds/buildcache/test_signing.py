@@ -28,6 +28,7 @@ async def offered(machine):
     return {package for package in SHARED if await machine.signers(package)}
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.posix("the wrapper is a shell script")
 @pytest.mark.parametrize("is_watched", [True, False])
@@ -45,6 +46,7 @@ async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_impor
     assert await offered(ann) == {"unicode/utf8"}
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.limits(build_cache=BuildCacheLimits(disabled_poll_interval=0.05))
 async def test_packages_compiled_before_sharing_was_enabled_are_offered_after_the_next_build(team):
@@ -56,6 +58,7 @@ async def test_packages_compiled_before_sharing_was_enabled_are_offered_after_th
     await wait_for_go(partial(ann.has_all, SHARED))
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_a_module_edited_in_the_module_cache_is_not_signed_and_neither_are_its_importers(team):
     ann = await team.machine("ann")

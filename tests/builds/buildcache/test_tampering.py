@@ -16,7 +16,7 @@ from p2pmods.protocol.buildcache import AttestationConflict, pack_attestations, 
 from p2pmods.protocol.wire.codec import decode
 from tests.builds.buildcache.team import HIGH, LOW, SHARED, wait_for_go
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 
 @pytest.fixture

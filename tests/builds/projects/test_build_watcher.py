@@ -16,7 +16,7 @@ from tests.node.api.test_go_sessions import go, project
 from tests.polling import wait_until
 from tests.world import WIDGET
 
-pytestmark = [pytest.mark.go, pytest.mark.posix("the build waits for a shell script")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("the build waits for a shell script")]
 
 
 async def test_build_with_a_warm_module_cache_adds_its_project_if_it_uses_the_node(world):

@@ -18,7 +18,7 @@ from tests.builds.projects.samples import QUICK, write_files
 from tests.polling import wait_until
 from tests.scripts import require_git
 
-pytestmark = pytest.mark.posix("the tests run Git with a Unix PATH")
+pytestmark = [pytest.mark.slow, pytest.mark.posix("the tests run Git with a Unix PATH")]
 
 H1 = "h1:" + "A" * 43 + "="
 

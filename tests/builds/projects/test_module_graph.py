@@ -49,6 +49,7 @@ def source(package, imports):
     return f"package {package}\n" + "".join(f'import _ "{path}"\n' for path in imports)
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.parametrize("seed", range(3))
 def test_files_of_a_tool_with_a_random_graph_are_enough_to_build_it(tmp_path, seed):

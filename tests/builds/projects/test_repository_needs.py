@@ -33,6 +33,7 @@ def listed_in(clone, *revisions):
     return sorted({int(version[3:]) for version in found.split()})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_every_module_of_every_branch_and_release_is_needed_after_any_history(desk, seed):
     chance = random.Random(seed)
@@ -103,6 +104,7 @@ async def test_local_or_removed_project_is_not_part_of_another_projects_reposito
     assert await desk.versions("rest") == [1]
 
 
+@pytest.mark.slow
 async def test_many_modules_do_not_displace_the_releases_of_the_one_that_is_built(desk, monkeypatch):
     monkeypatch.setattr(repository_needs, "MAX_MODULES", 5)
     desk.start(module(1, prefix="z/"), project="z")

@@ -16,7 +16,7 @@ from p2pmods.go.gocmd.toolchain_selection import LocalGo
 from tests.builds.projects.samples import write_files
 from tests.cli.module_files import ModuleFiles
 
-pytestmark = pytest.mark.posix("the projects are prepared by a shell")
+pytestmark = [pytest.mark.slow, pytest.mark.posix("the projects are prepared by a shell")]
 
 OLD_GO = LocalGo("1.21.0", "linux", "amd64")
 ADD_MODULE = (

@@ -22,6 +22,8 @@ from tests.polling import wait_until
 from tests.scripts import require_git
 from tests.world import WIDGET, noise
 
+pytestmark = pytest.mark.slow
+
 NEW_LIB = ModuleVersion(LIB.path, "v1.9.0")
 WITH_GIT = {"PATH": os.environ["PATH"], "GOENV": "off"}
 

@@ -20,6 +20,8 @@ from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
 from tests.polling import wait_until
 from tests.world import WIDGET, noise, zip_h1
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def eve(world, cluster, monkeypatch):

@@ -70,6 +70,7 @@ async def test_files_in_the_module_cache_are_linked_and_survive_its_removal(worl
     assert (await node.status())["held"]["linked"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.limits(store=StoreLimits(in_use_duration=0))
 async def test_hard_links_do_not_count_toward_the_disk_limit(world, cluster):
     world.publish(WIDGET, noise(100_000)), world.publish(GADGET)

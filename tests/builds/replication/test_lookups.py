@@ -24,7 +24,7 @@ from tests.node.api.test_go_sessions import go, project
 from tests.polling import wait_until
 from tests.world import WIDGET, zip_h1
 
-pytestmark = pytest.mark.usefixtures("no_prefetch")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_prefetch")]
 
 NEWER_LIB = ModuleVersion(LIB.path, "v1.3.0")
 

@@ -22,6 +22,8 @@ from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
 from tests.world import WIDGET, noise
 
+pytestmark = pytest.mark.slow
+
 AGREED = replace(TEAM, replicates=True)
 
 

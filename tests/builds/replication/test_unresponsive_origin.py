@@ -15,6 +15,8 @@ from tests.node.api.test_go_sessions import go, project
 from tests.node.api.test_prefix_search import CHILD, PARENT, importing, publish
 from tests.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def silence(monkeypatch):

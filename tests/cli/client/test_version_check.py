@@ -16,6 +16,8 @@ from tests.cli.sandbox import Sandbox
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 
 async def test_commands_warn_once_about_an_outdated_node(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sandbox = Sandbox(home)

@@ -83,7 +83,7 @@ def stored_zips(home: Path) -> set[str]:
     return {path.parts[-3] for path in (home / "data" / "modules").rglob("*.zip")}
 
 
-pytestmark = [pytest.mark.go, pytest.mark.usefixtures("go_command")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.usefixtures("go_command")]
 
 
 def test_a_module_that_was_prefetched_can_be_used_offline(

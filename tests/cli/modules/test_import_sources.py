@@ -38,6 +38,7 @@ def test_names_in_each_layout(name: str, file: str) -> None:
     assert str(parse_name(name)) == file
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(["a.com", "/", "..", "@v", "v1.0.0", ".zip", "go.mod", "!", "A", "\0"]) | st.text()))
 def test_no_name_leads_out_of_the_directory_of_copies(parts: list[str]) -> None:
     for name in ("".join(parts), f"a.com/{''.join(parts)}/@v/v1.0.0.zip"):

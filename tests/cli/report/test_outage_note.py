@@ -13,7 +13,7 @@ from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.posix("ends the node by a signal")
+pytestmark = [pytest.mark.slow, pytest.mark.posix("ends the node by a signal")]
 
 
 @on_linux

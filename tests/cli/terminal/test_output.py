@@ -41,6 +41,7 @@ def test_long_word_is_not_broken() -> None:
     assert wrapped(url, 80) == [url]
 
 
+@pytest.mark.slow
 @given(st.text("ab  -"), st.integers(5, 40))
 def test_wrapping_terminates_and_loses_no_word(line: str, width: int) -> None:
     pieces = wrapped(line, width)

@@ -23,7 +23,7 @@ from tests.cli.sandbox import GREET, Sandbox
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.posix("needs a pseudo-terminal")
+pytestmark = [pytest.mark.slow, pytest.mark.posix("needs a pseudo-terminal")]
 TIMEOUT = 30.0
 REQUEST_MOD = (
     "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + '/example.com/greet/@v/v1.0.0.mod')"

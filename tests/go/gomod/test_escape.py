@@ -44,6 +44,7 @@ def test_file_key_has_an_escaped_url_path() -> None:
     assert key.url_path == "github.com/!azure/go/@v/v1.0.0-!r!c1.zip"
 
 
+@pytest.mark.slow
 @given(st.from_regex(r"[a-z]{1,5}\.[a-z]{1,3}(/[A-Za-z0-9_.~-]{1,8}){0,3}", fullmatch=True))
 def test_path_round_trips_and_escapes_to_lowercase(path: str) -> None:
     escaped = result_or_none(escape_path, path)

@@ -104,12 +104,14 @@ def test_oversize_url_is_rejected() -> None:
     assert not accepts("https://x.example/" + "a" * MAX_URL)
 
 
+@pytest.mark.slow
 @given(st.lists(entries, min_size=1, max_size=5), st.lists(st.sampled_from(",|"), min_size=5, max_size=5))
 def test_formatted_list_round_trips(names: list[str], separators: list[str]) -> None:
     steps = parse_goproxy("".join(map(str.__add__, names, separators)))
     assert parse_goproxy(format_goproxy(steps)) == steps
 
 
+@pytest.mark.slow
 @given(st.text("htps:/@.,|%[]1a \x00é?#", max_size=30))
 def test_parser_survives_any_text(text: str) -> None:
     if accepts(text):

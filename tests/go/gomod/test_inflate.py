@@ -24,6 +24,7 @@ def inflated(inflater: Inflater, data: bytes) -> bytes | None:
     return content if stream.eof and not stream.unused_data else None
 
 
+@pytest.mark.slow
 def test_exact_inflater_agrees_with_zlib_at_the_edge_of_the_format() -> None:
     pytest.importorskip("zlib_ng")
     random = Random(1)

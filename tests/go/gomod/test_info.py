@@ -146,6 +146,7 @@ def test_info_with_an_invalid_time_cannot_be_created() -> None:
         Info("v1.0.0", "2019-02-29T00:00:00Z")
 
 
+@pytest.mark.slow
 @given(
     texts,
     st.none() | st.datetimes().map(lambda t: t.isoformat() + "Z"),
@@ -168,6 +169,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=100) | json_values.map(lambda value: json.dumps(value).encode()))
 def test_parser_survives_any_bytes(data: bytes) -> None:
     info = parse_or_none(data)

@@ -38,6 +38,7 @@ def test_the_major_version_in_a_path_is_the_one_that_go_finds() -> None:
         assert paths.split_path_version(path) == ((prefix, major) if ok else None), path
 
 
+@pytest.mark.slow
 def test_path_and_version_fit_exactly_where_go_says_so() -> None:
     [versions], *results = rows("checks")
     for path, checks, majors in results:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import functools
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.go.gomod import semver
 from p2pmods.go.gomod.version_list import sort_versions
 from tests.go.gomod.vectors import rows
+
+pytestmark = pytest.mark.slow
 
 near_versions = st.from_regex(
     r"v[0-9]{1,2}(\.[0-9]{1,2}){0,3}(-[0-9a-c.-]{0,6})?(\+[0-9a-c.-]{0,4})?", fullmatch=True

@@ -69,6 +69,7 @@ def test_mistakes_are_rejected(text: str, message: str) -> None:
         parse_range(text)
 
 
+@pytest.mark.slow
 @seeded
 @given(st.lists(st.lists(comparisons, min_size=1, max_size=3), min_size=1, max_size=3), versions)
 def test_a_range_agrees_with_its_comparisons(alternatives: list[list[tuple[str, str]]], version: str) -> None:

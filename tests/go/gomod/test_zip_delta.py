@@ -90,6 +90,7 @@ def upgrades(draw: st.DrawFn) -> tuple[bytes, bytes]:
     return new, base
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(upgrades(), st.integers(0, 1000), st.integers(1, 8), st.integers(0, 500))
 def test_any_plan_rebuilds_the_zip_within_its_limits(
@@ -103,6 +104,7 @@ def test_any_plan_rebuilds_the_zip_within_its_limits(
     assert not any(copy.start in part for copy in plan.copies for part in plan.ranges)
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(upgrades(), st.integers(1, 4))
 def test_the_limit_on_requests_costs_as_few_bytes_as_possible(zips: tuple[bytes, bytes], max_ranges: int) -> None:
@@ -112,6 +114,7 @@ def test_the_limit_on_requests_costs_as_few_bytes_as_possible(zips: tuple[bytes,
     assert sum(map(len, bounded)) == sum(map(len, exact)) + sum(gaps[max_ranges - 1 :])
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(upgrades(), st.randoms(use_true_random=True))
 def test_damaged_zips_never_make_a_plan_write_outside_the_zip(zips: tuple[bytes, bytes], rng: Random) -> None:

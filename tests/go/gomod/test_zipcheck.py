@@ -139,6 +139,7 @@ def test_every_byte_before_the_directory_is_read_once_and_in_order() -> None:
     assert max(length for offset, length in reads if directory <= offset < len(ZIP) - 42) <= 100
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_zip() -> None:
     size = 400 << 20
     content = CraftedEntry(b"example.com/m@v1.0.0/a", method=0, streamed=False)
@@ -288,6 +289,7 @@ def test_zip_size_limit_is_exactly_gos() -> None:
 SMALL = make_module_zip(MODULE, {"go.mod": b"module example.com/m\n", "b/a.go": b"package b\n" * 9, "n": NOISE[:40]})
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, len(SMALL) - 1), st.integers(1, 255)), min_size=1, max_size=4))
 def test_flipped_bits_are_rejected_or_leave_the_hash_unchanged(flips: list[tuple[int, int]]) -> None:

@@ -55,6 +55,7 @@ def compare_with_go(case: ZipCase) -> None:
     assert summary.unpacked == sum(len(data) for _, data in case.files)
 
 
+@pytest.mark.slow
 def test_accepted_zips_match_go_and_invalid_ones_are_rejected() -> None:
     failures = {}
     for name, case in corpus().items():
@@ -65,16 +66,19 @@ def test_accepted_zips_match_go_and_invalid_ones_are_rejected() -> None:
     assert failures == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LARGE)
 def test_zips_at_the_limits_match_go(name: str) -> None:
     compare_with_go(LARGE[name](name))
 
 
+@pytest.mark.slow
 def test_every_case_has_a_go_verdict() -> None:
     assert sorted([*corpus(), *LARGE]) == sorted(verdicts())
     assert len(corpus()) >= 40
 
 
+@pytest.mark.slow
 def test_ambiguous_zips_are_rejected_although_go_extracts_them() -> None:
     for name in ("prefix", "comment-with-whole-zip", "local-name-differs", "extra-unicode-path", "crc-zero"):
         assert verdicts()[name]["tree"], name

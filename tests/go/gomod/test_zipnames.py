@@ -32,12 +32,14 @@ def known_code_points() -> list[int]:
     return [code for code in range(0x30000) if unicodedata.category(chr(code)) not in ("Cn", "Cs")]
 
 
+@pytest.mark.slow
 def test_what_go_folds_together_we_fold_together() -> None:
     folds = go_folds()
     for code in known_code_points():
         assert fold(chr(code)) == fold(chr(folds.get(code, code))), hex(code)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(unicodedata.unidata_version > "15.0.0", reason="knows more letters than the Go of folds.json")
 def test_we_fold_nothing_together_that_go_tells_apart() -> None:
     folds = go_folds()

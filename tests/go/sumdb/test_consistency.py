@@ -19,6 +19,8 @@ from p2pmods.go.sumdb.tlog import TreeHead, open_head
 from p2pmods.testing.sumdb import ForkableLog
 from tests.go.sumdb.long_log import VERIFIER, long_log
 
+pytestmark = pytest.mark.slow
+
 SIZES = (0, 1, 2, 255, 256, 257, 511, 512, 65_535, 65_536, 65_537, 66_000)
 
 

@@ -19,6 +19,7 @@ def setup_module() -> None:
     long_log()  # Build it now, so that it does not count against Hypothesis's deadline.
 
 
+@pytest.mark.slow
 @given(SIZES, SIZES)
 def test_head_bundle_has_the_tiles_for_the_advance(first: int, second: int) -> None:
     old, new = sorted((first, second))

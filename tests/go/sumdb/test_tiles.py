@@ -33,6 +33,7 @@ def go_log() -> ForkableLog:
     return records(GO["size"])
 
 
+@pytest.mark.slow
 def test_roots_and_tiles_are_those_that_go_computes(go_log: ForkableLog) -> None:
     for size, root in GO["roots"].items():
         assert base64.b64encode(go_log.tree(int(size)).root).decode() == root
@@ -109,6 +110,7 @@ def test_growth_never_removes_a_tile_from_a_chain(record: int, size: int, growth
     assert all(after[position] >= width for position, width in before.items())
 
 
+@pytest.mark.slow
 @given(st.integers(0, 1 << 40), st.integers(0, 1 << 40), st.integers(0, 1 << 20))
 def test_an_advance_touches_only_what_was_on_the_right_edge(record: int, size: int, growth: int) -> None:
     record = min(record, size)

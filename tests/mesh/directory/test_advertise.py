@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_pair import HostilePair
     from tests.world import Client
 
+pytestmark = pytest.mark.slow
+
 KINDS = (FileKind.MOD, FileKind.ZIP)
 
 

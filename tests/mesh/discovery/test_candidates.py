@@ -248,6 +248,7 @@ def test_each_source_has_its_own_quota() -> None:
     assert table.next_attempt(now=0) == DialAttempt(PEER, None)
 
 
+@pytest.mark.slow
 def test_failing_addresses_make_room_for_new_ones() -> None:
     table = Table()
     for n in range(512):

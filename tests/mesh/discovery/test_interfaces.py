@@ -122,6 +122,7 @@ def test_user_can_choose_the_interfaces(monkeypatch: pytest.MonkeyPatch, tmp_pat
     assert [iface.name for iface in read_interfaces(frozenset({"tun0"}), sysfs=tmp_path) if iface.is_used] == ["tun0"]
 
 
+@pytest.mark.slow
 def test_many_containers_do_not_hide_the_lan(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     names = [*(f"veth{n}" for n in range(3000)), "eth0"]
     adapters = [

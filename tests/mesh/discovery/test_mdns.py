@@ -183,6 +183,7 @@ async def test_own_and_malformed_announcements_are_ignored(tag: str, forger: For
         assert ann.statistics().problem == ""
 
 
+@pytest.mark.slow
 async def test_real_node_is_found_despite_a_flood(tag: str, forger: Forger) -> None:
     async with announced(tag, 4001) as (ann, anns_id):
         async with announced(tag, 4002) as (bob, _):

@@ -40,7 +40,7 @@ def skip_reason() -> str:
     return ""
 
 
-pytestmark = pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
 
 
 @dataclass

@@ -72,6 +72,7 @@ async def test_link_dialed_by_the_lower_id_survives(tmp_path: Path, order: str) 
         assert await ask(high, low) == Echo("hello")
 
 
+@pytest.mark.slow
 async def test_requests_on_the_dropped_link_are_answered(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
         low, high = await pools.start(key=KEYS[0]), await pools.start(key=KEYS[1])
@@ -100,6 +101,7 @@ async def test_requests_on_the_dropped_link_are_answered(tmp_path: Path) -> None
         assert dial_directions(high) == [False]
 
 
+@pytest.mark.slow
 async def test_simultaneous_dials_lose_no_request(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
         nodes = [await pools.start() for _ in range(4)]

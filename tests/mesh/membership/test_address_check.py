@@ -27,6 +27,8 @@ from tests.mesh.link_pools import KEYS
 from tests.mesh.samples import interface
 from tests.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def bystander():

@@ -56,6 +56,7 @@ async def wait_peers(client: Client, condition: Any) -> Any:
     return await wait_until(matching_peers)
 
 
+@pytest.mark.slow
 async def test_teammates_see_each_others_names_and_versions(world: World, cluster: Cluster) -> None:
     ann = await cluster.start("ann", name="Ada's laptop")
     bob = await cluster.start("bob", ann)
@@ -66,6 +67,7 @@ async def test_teammates_see_each_others_names_and_versions(world: World, cluste
     assert (await ann.status())["name"] == "Ada's laptop"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "name"), [({}, "ada"), ({"subnets": ()}, None), ({"vpn_addresses": frozenset({"127.0.0.1"})}, None)]
 )
@@ -83,6 +85,7 @@ async def test_public_swarm_exchanges_names_only_on_the_local_network(
     assert seen["name"] == (name and "bob"), "a remote peer may not impersonate a nearby one"
 
 
+@pytest.mark.slow
 async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: World, cluster: Cluster) -> None:
     """The two nodes also share a swarm in which the name is withheld."""
     ann = await cluster.start("ann", name="ada")
@@ -99,6 +102,7 @@ async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: W
     assert [node["name"] for node in office["nodes"]] == ["ada"]
 
 
+@pytest.mark.slow
 async def test_unlinked_members_are_listed_and_identified(
     world: World, cluster: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:

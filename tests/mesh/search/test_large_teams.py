@@ -31,6 +31,7 @@ def with_simulated_clock(*, teams):
     return decorate
 
 
+@pytest.mark.slow
 @with_simulated_clock(teams=2)
 async def test_a_version_is_found_exactly_when_an_online_member_has_it(nursery, rng):
     team = Team(nursery, rng.choice([30, 120]), rng, firewalled=0.2, old=0.3)
@@ -59,6 +60,7 @@ async def test_a_version_is_found_exactly_when_an_online_member_has_it(nursery, 
             assert trio.current_time() - start < 10
 
 
+@pytest.mark.slow
 @with_simulated_clock(teams=1)
 async def test_members_that_drop_packets_are_waited_for_only_once(nursery, rng):
     team = Team(nursery, 130, rng)
@@ -109,6 +111,7 @@ async def test_member_is_asked_again_as_soon_as_it_has_answered_a_check(nursery,
     assert await requester.download(LIB)
 
 
+@pytest.mark.slow
 @with_simulated_clock(teams=1)
 async def test_members_that_are_paused_or_have_a_hung_disk_are_waited_for_only_once(nursery, rng):
     team = Team(nursery, 40, rng, firewalled=0.3)
@@ -123,6 +126,7 @@ async def test_members_that_are_paused_or_have_a_hung_disk_are_waited_for_only_o
         assert trio.current_time() - start < limit
 
 
+@pytest.mark.slow
 @with_simulated_clock(teams=1)
 async def test_missing_modules_share_their_connections_and_surveys(nursery, rng):
     team = Team(nursery, 110, rng)
@@ -160,6 +164,7 @@ async def test_a_holder_on_the_lan_is_preferred_among_equals(nursery, rng):
         assert await requester.fetch(FileKey(module, FileKind.ZIP)) == local
 
 
+@pytest.mark.slow
 @with_simulated_clock(teams=4)
 async def test_gossip_reaches_every_member_of_two_sites_that_are_linked_only_among_themselves(nursery, rng):
     team = Team(nursery, 200, rng)

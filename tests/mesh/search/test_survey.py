@@ -28,6 +28,8 @@ from tests.mesh.transfer.test_by_hash import check, command, fill_module_cache, 
 from tests.polling import wait_until
 from tests.world import WIDGET, open_cluster, quick_zip
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _nobody_has_neighbors(monkeypatch):

@@ -44,6 +44,8 @@ if TYPE_CHECKING:
 
     from tests.world import Client, Cluster, World
 
+pytestmark = pytest.mark.slow
+
 SWARM = Swarm(OFFICE.name, OFFICE.secret)
 NODES = [id_from_public_key(i.to_bytes(32)) for i in range(MAX_ROSTER + 1)]
 

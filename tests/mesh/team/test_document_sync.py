@@ -32,6 +32,8 @@ from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import TIMEOUT, wait_until
 from tests.world import WIDGET
 
+pytestmark = pytest.mark.slow
+
 CODE = "AAAA-BBBB-CCCC-DDDD-EEEE-FFFF-GGGG-HHHH"
 DENY = f'[[deny]]\nmodule = "{WIDGET.path}"\nreason = "SEC-1"\n'
 

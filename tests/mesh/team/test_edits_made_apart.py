@@ -38,6 +38,8 @@ from tests.polling import TIMEOUT, wait_until
 from tests.protocol.team.older_release import OlderView
 from tests.world import WIDGET
 
+pytestmark = pytest.mark.slow
+
 OTHER = ModuleVersion("example.com/other", "v1.0.0")
 
 

@@ -30,6 +30,8 @@ from tests.mesh.test_private_swarms import address
 from tests.polling import wait_until
 from tests.world import WIDGET
 
+pytestmark = pytest.mark.slow
+
 
 def edit(**changes):
     return lambda path: path.write_text(json.dumps({**json.loads(path.read_text()), **changes}))

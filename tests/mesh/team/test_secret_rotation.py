@@ -23,6 +23,8 @@ from tests.world import WIDGET, Client, Cluster, World, noise, wait_until_connec
 if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
 
+pytestmark = pytest.mark.slow
+
 
 def team_mesh(client: Client, name: str = OFFICE.name) -> Mesh:
     """Return the team's mesh under its newest secret."""

@@ -29,6 +29,7 @@ OFFICE_LIB, CACHED, LATER = (
 )
 
 
+@pytest.mark.slow
 async def test_removed_machine_still_signs_for_its_other_team(world, cluster):
     private = {"no_proxy": "", "no_sumdb": "corp.example,lab.example"}
     ann, text = await create(cluster, patterns="corp.example", **private)

@@ -58,6 +58,7 @@ async def test_member_keeps_the_port_that_an_earlier_release_chose(port_after_jo
     assert await port_after_joining(peer_listen=":4000") == 4000
 
 
+@pytest.mark.slow
 async def test_host_in_the_peers_setting_is_found_on_the_team_port(cluster, monkeypatch):
     ann = await cluster.start("ann")
     with socket.socket() as closed:

@@ -38,6 +38,8 @@ from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
 from tests.polling import wait_until
 from tests.world import WIDGET, noise, wait_until_connected
 
+pytestmark = pytest.mark.slow
+
 SIZES = pytest.mark.parametrize("size", [100, 2 * PIECE_THRESHOLD + 1000], ids=["whole", "in pieces"])
 
 

@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from tests.mesh.hostile_pair import HostilePair
 
+pytestmark = pytest.mark.slow
+
 
 def go_sum(world: World, module: ModuleVersion = WIDGET) -> str:
     mod = hash_go_mod(f"module {module.path}\n".encode())

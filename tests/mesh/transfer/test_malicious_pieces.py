@@ -64,6 +64,8 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_pair import HostilePair
     from tests.mesh.hostile_peer import Eve
 
+pytestmark = pytest.mark.slow
+
 PIECE_COUNT = 20  # approximate number of pieces in each zip
 
 

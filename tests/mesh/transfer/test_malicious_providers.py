@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_pair import HostilePair
 
+pytestmark = pytest.mark.slow
+
 
 def good_files(module: ModuleVersion) -> dict[str, bytes]:
     return {"go.mod": f"module {module.path}\n".encode(), "widget.go": b"package widget\n"}

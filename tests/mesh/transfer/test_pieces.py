@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from p2pmods.protocol.transfer.messages import PIECE_SIZE
@@ -15,6 +16,8 @@ from tests.mesh.test_two_nodes import (
 )
 from tests.polling import wait_until
 from tests.world import WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
+
+pytestmark = pytest.mark.slow
 
 SIZE = 6 << 20  # approximate size of the zip in bytes
 

@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_pair import HostilePair
     from tests.world import Cluster, World
 
+pytestmark = pytest.mark.slow
+
 SMALL, LARGE = 300_000, 2 << 20  # approximate zip sizes in bytes: one is streamed whole, the other in pieces
 
 

@@ -16,6 +16,7 @@ from tests.polling import wait_until
 from tests.world import WIDGET
 
 pytestmark = [
+    pytest.mark.slow,
     on_linux,
     pytest.mark.limits(
         sessions=SessionLimits(identify_timeout=600, max_project_threads=2, session_poll_interval=0.01)

@@ -36,6 +36,7 @@ async def open_session(node: Client, environ: Any) -> str:
     return str(session["token"])
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_command_with_access_does_not_share_another_commands_failure(world: World, tmp_path: Path) -> None:
     require_git()
@@ -74,6 +75,7 @@ async def test_invalid_environment_gets_a_one_line_400(world: World, environ: An
         await open_session(node, None)  # Older versions of the command send no environment.
 
 
+@pytest.mark.slow
 @pytest.mark.limits(sessions=SessionLimits(session_poll_interval=0.02))
 async def test_the_environment_of_a_killed_command_is_forgotten(world: World) -> None:
     body = {"private": [LISTS], "environ": {"TOKEN": "k1lled"}}

@@ -191,6 +191,7 @@ async def test_cached_modules_are_found_by_substring(world: World) -> None:
         assert (await node.control("GET", "held?text=refused"))["count"] == 0
 
 
+@pytest.mark.slow
 async def test_rejected_and_removed_versions_are_listed(world: World) -> None:
     for module in (WIDGET, OTHER, THIRD):
         world.publish(module)
@@ -248,6 +249,7 @@ async def test_project_has_nothing_missing_once_its_files_are_cached(world: Worl
         assert all(entry["problem"] for entry in (await node.control("GET", "projects"))["projects"])
 
 
+@pytest.mark.slow
 async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:
     async with world.node() as node:
         await node.control(

@@ -51,7 +51,10 @@ SKIP_A_MINUTE = "const now = performance.now.bind(performance); performance.now 
 HOSTILE = "<img src=x onerror=document.title='pwned'>\x1b[31m\u202egnp.exe"
 SHOWN = "<img src=x onerror=document.title='pwned'>\\u{1b}[31m\\u{202e}gnp.exe"
 
-pytestmark = pytest.mark.skipif(not (CHROMIUM and DRIVER), reason="no chromium and chromedriver on PATH")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not (CHROMIUM and DRIVER), reason="no chromium and chromedriver on PATH"),
+]
 
 
 class Page:

@@ -25,7 +25,7 @@ from tests.polling import wait_until
 from tests.proxy.fetch.test_prefetch import MODULES, sums
 from tests.world import WIDGET, open_cluster, zip_h1
 
-pytestmark = pytest.mark.go
+pytestmark = [pytest.mark.slow, pytest.mark.go]
 
 
 def project(world, modules, name="project", go="1.21", go_sum=None):

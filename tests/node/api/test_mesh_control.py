@@ -17,6 +17,8 @@ from tests.world import WIDGET, Client, World, open_cluster
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
+pytestmark = pytest.mark.slow
+
 KEYS = [[WIDGET.path, WIDGET.version, kind] for kind in ("info", "mod", "zip")]
 
 

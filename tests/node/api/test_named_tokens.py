@@ -165,6 +165,7 @@ async def test_a_damaged_tokens_file_stops_the_start(world: World) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_anonymous", [False, True])
 async def test_a_public_client_cannot_tell_a_private_module_from_a_missing_one(
     world: World, is_anonymous: bool

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from p2pmods.base.concurrency.request_context import is_command_offline, offline_command
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.go.gomod.module import FileKey, FileKind
@@ -45,6 +47,7 @@ async def test_offline_command_is_not_sent_to_another_database(world: World) -> 
             assert response.status_code == status
 
 
+@pytest.mark.slow
 async def test_offline_command_gets_files_from_peers(world: World) -> None:
     world.publish()
     async with world.node("ann", **world.meshed()) as ann, world.node("bob", **world.meshed(ann)) as bob:

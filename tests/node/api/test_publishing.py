@@ -74,6 +74,7 @@ async def test_published_time_is_normalized_to_utc(world: World, sent: str, expe
         assert (await node.file(LIB, "info")).json()["Time"] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["write", "fsync", "replace", "mkdir"])
 async def test_an_upload_to_a_full_disk_changes_nothing(
     world: World, monkeypatch: pytest.MonkeyPatch, step: str

@@ -69,6 +69,7 @@ async def test_verified_files_are_served_without_upstream_requests(world: World)
             assert client["bytes"] > len(world.zips[WIDGET])
 
 
+@pytest.mark.slow
 async def test_private_and_unverified_modules_look_like_unknown_ones(world: World) -> None:
     world.publish(PRIVATE)
     world.publish(UNPROVEN, recorded=False)
@@ -122,6 +123,7 @@ async def test_only_one_share_is_open(world: World) -> None:
             assert (await node.status())["share"] is not None
 
 
+@pytest.mark.slow
 @pytest.mark.limits(api=ApiLimits(share_keepalive_timeout=0.5))
 async def test_share_closes_when_its_command_stops_responding(world: World) -> None:
     async with world.node() as node, shared(node) as guest:
@@ -164,6 +166,7 @@ async def test_toolchain_is_shared_with_only_its_zip(world: World) -> None:
             assert "GOTOOLCHAIN=go1.99.1+auto" in (await guest.get(str(guest.base_url).rstrip("/"))).text
 
 
+@pytest.mark.slow
 @pytest.mark.limits(api=ApiLimits(max_share_tiles=2))
 async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_a_limit(world: World) -> None:
     world.log.grow(2000)

@@ -18,7 +18,7 @@ from tests.cli.runner import p2pmods
 from tests.node.api.test_go_sessions import go, project
 from tests.world import WIDGET
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
 
 HIDDEN_GO = {"group": "newgrp", "name": "not named", "sandbox": "sandbox"}  # with a word from the cause
 SECRET = "secret.invalid"

@@ -46,6 +46,7 @@ async def test_alarm_reports_both_hashes_the_record_and_the_source(world: World)
     assert facts["served_to"] == []
 
 
+@pytest.mark.slow
 async def test_cleared_alarm_stays_cleared_until_the_bad_zip_is_seen_again(world: World, tmp_path: Path) -> None:
     world.publish()
     world.upstream.files[f"/{ZIP.url_path}"] = TAMPERED_ZIP
@@ -81,6 +82,7 @@ async def test_clearing_a_poisoned_version_serves_it_again(world: World) -> None
         assert (await node.get(ZIP)).content == world.zips[WIDGET]
 
 
+@pytest.mark.slow
 async def test_sumdb_alarm_cannot_be_cleared_while_the_database_is_frozen(world: World, tmp_path: Path) -> None:
     world.publish()
     async with world.node() as node:

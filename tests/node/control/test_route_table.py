@@ -6,7 +6,11 @@ import subprocess
 import sys
 from importlib import import_module
 
+import pytest
+
 from p2pmods.node.control.route_table import ROUTES
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_dashboard_key_permits_only_these_reads():

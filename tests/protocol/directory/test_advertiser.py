@@ -260,6 +260,7 @@ def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
     assert {h.node for h in records.table.holders(holding(1).key, 9, now=0)} == {node.id for node in MEMBERS[1:3]}
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     st.lists(

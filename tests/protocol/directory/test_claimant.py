@@ -52,6 +52,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import SignedLease
     from simulations.virtual.directory_node import ClusterMember
 
+pytestmark = pytest.mark.slow
+
 LIMITS = SlowPeerLimits(claim_budget=90)
 
 

@@ -228,6 +228,7 @@ def test_referral_rate_grows_with_the_number_of_providers():
         assert kinds(answers(home, LEAVES[3:], second)).count(Providers) == second * CLAIMANTS_PER_PROVIDER
 
 
+@pytest.mark.slow
 def test_retry_delay_is_capped_however_many_claim():
     home = make_home(FIRST)
     assert answers(home, LEAVES * 110, 0)[-1] == RetryAfter(MAX_RETRY_AFTER)

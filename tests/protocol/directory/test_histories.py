@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from simulations.virtual.directory_node import SimulatedDownload
     from simulations.virtual.network import Network
 
+pytestmark = pytest.mark.slow
+
 MODULES = [f"example.com/m{number}@v1.0.0" for number in range(3)]
 SLOW_PEER_LIMITS = SlowPeerLimits(claim_budget=25.0)
 HOME_CHANGE_GRACE = 10.0  # seconds after a change of homes during which two leases are allowed

@@ -8,6 +8,8 @@ from p2pmods.protocol.directory.claimant import ClaimState
 from simulations.virtual.directory_cluster import DirectoryCluster
 from simulations.virtual.directory_node import DirectoryNode
 
+pytestmark = pytest.mark.slow
+
 
 def leave(cluster: DirectoryCluster, name: str) -> None:
     """Shut a node down gracefully: it releases its leases, and is gone a moment later."""

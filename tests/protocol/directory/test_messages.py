@@ -144,6 +144,7 @@ def test_an_invalid_message_is_refused(fields: list[Any]) -> None:
         decode(msgpack.packb(fields))
 
 
+@pytest.mark.slow
 @given(st.sampled_from(LARGEST), st.integers(0, 4000), st.integers(1, 255))
 def test_corrupted_message_decodes_or_raises_malformed_data(message: object, at: int, flip: int) -> None:
     data = bytearray(encode(message))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -43,6 +44,7 @@ def test_excluded_nodes_count_as_absent() -> None:
     assert view.homes(KEYS[0], frozenset(["unknown"]))[:2] == (best, second)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sets(st.sampled_from(NODES[:14])), max_size=6))
 def test_cached_homes_equal_fresh_ones(views: list[set[str]]) -> None:
     view = Rendezvous()
@@ -52,6 +54,7 @@ def test_cached_homes_equal_fresh_ones(views: list[set[str]]) -> None:
             assert view.homes(key) == homes(key, directors)
 
 
+@pytest.mark.slow
 @given(*[st.frozensets(st.sampled_from(NODES[:8]))] * 3)
 def test_homes_after_a_change_equal_fresh_ones(
     before: frozenset[str], after: frozenset[str], more: frozenset[str]

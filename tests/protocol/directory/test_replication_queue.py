@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import math
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.replication_queue import CopyQueue, QueuedVersion
+
+pytestmark = pytest.mark.slow
 
 ANN, BOB = "ann", "bob"
 LIMITS = SeedLimits()

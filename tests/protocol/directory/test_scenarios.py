@@ -182,6 +182,7 @@ def test_a_stalled_fetcher_is_replaced_and_loses_its_lease() -> None:
     assert states(cluster) == {ClaimState.ENDED}
 
 
+@pytest.mark.slow
 def test_fetcher_that_renews_but_sends_nothing_gets_one_replacement() -> None:
     cluster = DirectoryCluster(12)
     cluster.upstream_duration = 40
@@ -234,6 +235,7 @@ def cluster_with_password(nodes: int, *, duration: float) -> DirectoryCluster:
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("duration", [20, 280])
 @pytest.mark.parametrize("nodes", [2, 8])
 def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nodes: int, duration: float) -> None:
@@ -244,6 +246,7 @@ def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nod
     assert cluster.copies() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loses_power", [True, False])
 def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bool) -> None:
     cluster = cluster_with_password(8, duration=60)
@@ -255,6 +258,7 @@ def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bo
     assert cluster.copies() == 2
 
 
+@pytest.mark.slow
 def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
     cluster = cluster_with_password(8, duration=60)
     cluster.network.run(30)
@@ -265,6 +269,7 @@ def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
     assert cluster.copies() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 8])
 def test_fetcher_that_falsely_reports_progress_cannot_block_waiters_forever(nodes: int) -> None:
     cluster = cluster_with_password(nodes, duration=10)
@@ -339,6 +344,7 @@ def test_nodes_still_get_the_zip_if_all_homes_are_malicious() -> None:
 # Partitions.
 
 
+@pytest.mark.slow
 def test_each_side_of_a_partition_has_one_lease_until_it_heals() -> None:
     cluster = DirectoryCluster(12)
     cluster.upstream_duration = 40

@@ -13,6 +13,8 @@ from simulations.virtual.bandwidth import KBIT
 from simulations.virtual.directory_cluster import DirectoryCluster
 from simulations.virtual.directory_node import Misbehavior
 
+pytestmark = pytest.mark.slow
+
 # The maximum upstream copies and seconds for each scenario. `python -m simulations.slow_peers` runs more scenarios,
 # with more seeds.
 MAX_COSTS = {

@@ -11,6 +11,8 @@ from simulations.virtual.directory_cluster import DirectoryCluster
 from simulations.virtual.directory_node import Misbehavior
 from tests.seeds import seeds
 
+pytestmark = pytest.mark.slow
+
 NETWORKS = {
     "reliable": Conditions(),
     "tasks in any order": Conditions(jumble=0.02),

@@ -66,6 +66,7 @@ def test_a_signature_for_another_purpose_is_refused() -> None:
         open_record(forged)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 8 * len(sign_record(RECORD, ANN).raw) - 1))
 def test_a_flipped_bit_in_a_record_is_detected(bit: int) -> None:
     raw = bytearray(sign_record(RECORD, ANN).raw)

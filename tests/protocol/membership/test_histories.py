@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -15,6 +16,8 @@ from simulations.virtual.membership_cluster import MembershipCluster
 
 if TYPE_CHECKING:
     from simulations.virtual.network import Network
+
+pytestmark = pytest.mark.slow
 
 NAMES = ["a", "b", "c", "d", "e", "f"]
 

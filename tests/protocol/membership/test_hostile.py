@@ -133,6 +133,7 @@ def test_an_accusation_against_an_earlier_incarnation_is_ignored() -> None:
     assert cluster["bob"].statistics().counters.refutations == 0
 
 
+@pytest.mark.slow
 def test_many_accusers_cannot_kill_a_live_node() -> None:
     cluster, attacker = cluster_with_attacker()
     for number in range(30):
@@ -228,6 +229,7 @@ class Listener:
         return []
 
 
+@pytest.mark.slow
 def test_a_flood_from_one_source_is_dropped() -> None:
     cluster, attacker = cluster_with_attacker()
     for _ in range(20):
@@ -238,6 +240,7 @@ def test_a_flood_from_one_source_is_dropped() -> None:
     assert cluster.events(Died) == cluster.events(Suspected) == []
 
 
+@pytest.mark.slow
 def test_flood_from_many_sources_does_not_starve_members() -> None:
     cluster, attacker = cluster_with_attacker()
     cluster.run(30)
@@ -253,6 +256,7 @@ def test_flood_from_many_sources_does_not_starve_members() -> None:
     assert cluster.events(Suspected) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_public", "max_members"), [(True, Seats().vetting_threshold), (False, MAX_MEMBERS + 1)])
 def test_a_thousand_invented_members_do_not_displace_honest_ones(is_public: bool, max_members: int) -> None:
     cluster, attacker = cluster_with_attacker(distrust_accusations=is_public)
@@ -355,6 +359,7 @@ def test_a_msgpack_bomb_is_ignored(bomb: bytes) -> None:
     assert cluster["ann"].statistics().members == 5
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=1100))
 def test_arbitrary_datagrams_are_harmless(plain: bytes) -> None:

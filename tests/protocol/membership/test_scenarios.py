@@ -10,6 +10,8 @@ from simulations.virtual.conditions import Conditions
 from simulations.virtual.membership_cluster import MembershipCluster
 from tests.seeds import seeds
 
+pytestmark = pytest.mark.slow
+
 FIVE = ["ann", "bob", "eve", "kim", "max"]
 TWELVE = [f"n{i}" for i in range(12)]
 BOTH_TRUST_MODES = pytest.mark.parametrize(

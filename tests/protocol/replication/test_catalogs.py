@@ -151,6 +151,7 @@ def test_damaged_need_is_rejected_or_round_trips(text, at):
         assert str(need.key) == need.name
 
 
+@pytest.mark.slow
 @given(st.lists(st.sets(st.integers(0, 20), min_size=1), min_size=2, max_size=2), st.integers(0, 20))
 def test_holders_of_a_version_are_the_members_that_announce_or_keep_it(numbers, wanted):
     known, (first, second) = table(), (project(*some) for some in numbers)

@@ -185,6 +185,7 @@ def test_clock_that_is_a_day_wrong_is_tolerated_or_named(error):
     assert (refused.code, "clock" in str(refused)) == (REJECTED, True)
 
 
+@pytest.mark.slow
 def test_tampered_foreign_and_oversized_documents_are_rejected(monkeypatch):
     document, _ = office(BOB)
     data = encode_entries(document.entries.values())
@@ -273,6 +274,7 @@ def test_former_administrator_lifts_nothing():
     assert "deny one" in [item.text for item in merged.policies.applied]
 
 
+@pytest.mark.slow
 def test_extreme_roll_of_a_thief_does_not_stop_later_edits():
     before, _ = office(BOB, CY)
     junk = [bytes([i % 256, i // 256]) * 8 for i in range(MAX_ELEMENTS)]

@@ -22,6 +22,8 @@ from tests.protocol.team.older_release import OlderView
 from tests.protocol.team.test_document import DAY, IDS, KEYS, NOW, ROOT, TEAM, office, secret
 from tests.seeds import seeds
 
+pytestmark = pytest.mark.slow
+
 LISTINGS = ("remove", "approve", "dismiss", "settle")  # the edits that say who stays
 JOB = IDS[KEYS[-1]]
 

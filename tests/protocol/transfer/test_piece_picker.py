@@ -44,6 +44,7 @@ def deliver(picker: PiecePicker, request: PieceRequest, now: float) -> list[Piec
     return redundant
 
 
+@pytest.mark.slow
 @given(st.integers(1, 400), st.integers(1, 6), st.randoms(use_true_random=False))
 @settings(max_examples=60)
 def test_every_piece_is_downloaded_once_if_all_neighbors_deliver(known: int, nodes: int, rng: Random) -> None:

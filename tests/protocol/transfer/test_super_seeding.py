@@ -399,6 +399,7 @@ class Followers:
             self.distribution.has(node, self.have[node], now=now)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 60), st.integers(1, 6), st.floats(0, 1), st.integers(0, 1 << 30), st.booleans())
 @settings(max_examples=100, deadline=None)
 def test_every_follower_gets_every_piece(

@@ -369,6 +369,7 @@ def test_arbitrary_bytes_raise_no_exception(data: bytes) -> None:
 frames = st.tuples(st.sampled_from(FrameKind), st.integers(0, 6), st.binary(max_size=20))
 
 
+@pytest.mark.slow
 @given(st.lists(frames, max_size=30))
 def test_arbitrary_frame_sequences_raise_nothing_and_leak_no_budget(
     sequence: list[tuple[FrameKind, int, bytes]],

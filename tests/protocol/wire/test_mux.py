@@ -283,6 +283,7 @@ actions = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(actions, st.lists(st.integers(1, 3000), min_size=1, max_size=20), st.integers(1, 70_000))
 def test_the_events_do_not_depend_on_how_bytes_are_split(
     todo: list[tuple[str, int]], chunk_sizes: list[int], limit: int

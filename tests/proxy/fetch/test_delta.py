@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 # By default, a node gives up on a delta if the checksum database lookup takes 0.25 s, as it may on a busy disk.
 PATIENT = DeltaLimits(hash_timeout=(TIMEOUT, TIMEOUT))
-pytestmark = pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0.001), delta=PATIENT)
+pytestmark = [pytest.mark.slow, pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0.001), delta=PATIENT)]
 
 NEW = ModuleVersion(WIDGET.path, "v1.1.0")
 # The zips are too small for the node to measure the bandwidth, so it assumes a slow link.

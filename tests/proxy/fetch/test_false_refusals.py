@@ -80,6 +80,7 @@ async def test_a_blocked_version_that_exists_raises_an_alarm(world, evidence):
         assert [alarm.id for alarm in open_alarms(node)] == [f"blocked:{WIDGET}"]
 
 
+@pytest.mark.slow
 async def test_a_refusal_counts_once_a_peer_has_delivered_the_unknown_version(world, monkeypatch):
     monkeypatch.setattr(UpstreamBlockCheck, "_exists", AsyncMock(return_value=False))
     world.publish()

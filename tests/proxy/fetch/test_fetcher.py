@@ -46,6 +46,7 @@ async def test_mod_request_downloads_no_zip(world: World) -> None:
     assert world.request_count(".zip") == 0
 
 
+@pytest.mark.slow
 async def test_64_concurrent_requests_for_a_zip_cause_one_upstream_request(world: World) -> None:
     world.publish()
     async with world.node() as node:
@@ -82,6 +83,7 @@ async def test_download_continues_when_its_client_disconnects(world: World) -> N
     assert world.request_count("v1.0.0.zip") == 1
 
 
+@pytest.mark.slow
 async def test_cached_module_is_served_offline(world: World) -> None:
     world.publish()
     async with world.node() as node:

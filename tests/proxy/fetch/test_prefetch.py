@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream_faults import UpstreamExchange
     from tests.world import Client, World
 
+pytestmark = pytest.mark.slow
+
 MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in range(200)]
 
 

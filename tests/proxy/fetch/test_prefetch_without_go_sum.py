@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+import pytest
+
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.prefetch import BUDGET_PER_REQUEST
 from p2pmods.testing import upstream_faults as faults
@@ -13,6 +15,8 @@ from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+pytestmark = pytest.mark.slow
 
 MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in range(20)]
 

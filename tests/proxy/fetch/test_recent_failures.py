@@ -16,7 +16,7 @@ from tests.world import WIDGET, Client, World
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.limits(upstream=QUICK_RETRIES)
+pytestmark = [pytest.mark.slow, pytest.mark.limits(upstream=QUICK_RETRIES)]
 
 REQUEST_PATHS = [
     *(FileKey(WIDGET, kind).url_path for kind in FileKind),

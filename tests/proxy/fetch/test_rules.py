@@ -21,6 +21,8 @@ from tests.world import WIDGET, World, open_cluster, wait_offered, wait_until_co
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 ZIP = FileKey(WIDGET, FileKind.ZIP)
 REASON = "steals credentials"
 

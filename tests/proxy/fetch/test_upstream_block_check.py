@@ -33,7 +33,7 @@ NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be ma
 MALWARE: Final = faults.status(403, NOTICE)
 
 # A busy test machine must not make a verdict late. Tests of the deadline set their own limits.
-pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=15), upstream=QUICK_RETRIES)
+pytestmark = [pytest.mark.slow, pytest.mark.limits(policy=PolicyLimits(verdict_wait=15), upstream=QUICK_RETRIES)]
 short_verdict_wait = pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05))
 
 

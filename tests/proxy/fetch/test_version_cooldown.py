@@ -71,6 +71,7 @@ async def listed(node: Client) -> str:
     return " ".join(response.text.split())
 
 
+@pytest.mark.slow
 async def test_version_with_a_young_record_is_hidden_regardless_of_its_info(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     backdate_log(world, days=8)
@@ -189,6 +190,7 @@ async def test_error_names_the_setting_when_all_versions_are_hidden(world: World
         assert f"`go get {widget('v0.2.0')}`" in response.text.partition("\nhint: ")[2]
 
 
+@pytest.mark.slow
 async def test_untagged_module_is_judged_by_its_newest_commit(world: World) -> None:
     now = datetime.now(UTC)
     old, young = (f"v0.0.0-{(now - timedelta(days=days)):%Y%m%d%H%M%S}-abcdefabcdef" for days in (9, 1))
@@ -250,6 +252,7 @@ async def test_list_is_canonicalized_before_the_cooldown_applies(world: World) -
         assert await listed(node) == "v1.0.0"
 
 
+@pytest.mark.slow
 @pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_cooldown_applies_to_the_cached_list_when_the_upstream_fails(world: World) -> None:
     publish(world, "v1.0.0")
@@ -261,6 +264,7 @@ async def test_cooldown_applies_to_the_cached_list_when_the_upstream_fails(world
         assert await listed(node) == "v1.0.0"
 
 
+@pytest.mark.slow
 async def test_offline_young_versions_are_hidden_and_cause_no_error(world: World) -> None:
     publish(world, "v1.0.0")
     backdate_log(world, days=8)
@@ -301,6 +305,7 @@ async def test_offline_list_has_the_newest_visible_version_even_if_it_is_not_cac
         assert "v1.1.0, is not cached" in (await node.get(LIST.replace("list", "v1.1.0.zip"))).text
 
 
+@pytest.mark.slow
 async def test_each_record_is_looked_up_once(world: World) -> None:
     publish(world, *(f"v1.{minor}.{patch}" for minor in range(20) for patch in range(3)))
     backdate_log(world, days=8)
@@ -357,6 +362,7 @@ def make_cooldown(days: int, published: DatedUpstream) -> Cooldown:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("young", [0, 1, 2, 5, 300, 19_999, 20_000])
 async def test_few_of_20_000_versions_are_looked_up(young: int) -> None:
     versions = [f"v1.0.{patch}" for patch in range(20_000)]
@@ -373,6 +379,7 @@ def test_toolchains_have_no_cooldown() -> None:
     assert not make_cooldown(0, DatedUpstream({})).covers(WIDGET.path)
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0")

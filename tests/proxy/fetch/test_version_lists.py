@@ -42,6 +42,7 @@ async def test_list_omits_versions_that_go_would_reject(world: World) -> None:
         assert (await node.get(LIST)).text == "v1.0.0\nv1.1.0-rc.1 2024-01-01T00:00:00Z\n"
 
 
+@pytest.mark.slow
 async def test_parsing_a_long_list_does_not_block_other_requests(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,6 +85,7 @@ async def test_offline_list_contains_the_cached_versions(world: World) -> None:
         assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", ["offline", "deleted"])
 async def test_newest_known_version_is_listed_and_its_zip_names_the_newest_cached(world: World, failure: str) -> None:
     world.publish()
@@ -136,6 +138,7 @@ async def test_deleted_repository_still_lists_its_cached_versions(world: World) 
         assert (response.status_code, response.text) == (200, "v1.0.0\n")
 
 
+@pytest.mark.slow
 async def test_offline_query_finds_a_cached_version_by_its_commit_or_tag(world: World) -> None:
     commit = world.publish(ModuleVersion(WIDGET.path, "v1.0.1-0.20240102030405-abcdef012345"))
     old_style = world.publish(ModuleVersion(WIDGET.path, "v2.0.0+incompatible"))
@@ -165,6 +168,7 @@ async def test_branch_falls_back_to_its_last_version_only_if_that_is_cached(worl
         assert (await node.get(branch)).json() == {"Version": "v1.0.0"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("branch", ["list", "@latest"])
 async def test_branch_may_be_named_list_or_latest(world: World, branch: str) -> None:
     world.publish()

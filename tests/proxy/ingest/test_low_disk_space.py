@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
     from p2pmods.testing.upstream_faults import UpstreamExchange
 
+pytestmark = pytest.mark.slow
+
 ZIP = FileKey(WIDGET, FileKind.ZIP)
 WHOLE, IN_PIECES = 700_000, 3_000_000  # Source sizes of zips that need a temporary file.
 

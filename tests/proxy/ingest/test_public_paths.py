@@ -11,6 +11,8 @@ from p2pmods.sources.bucket.client import Bucket
 from tests.polling import wait_until
 from tests.world import WIDGET, open_cluster, wait_until_connected
 
+pytestmark = pytest.mark.slow
+
 SECRET = ModuleVersion("git.corp.example/secret", "v1.0.0")
 LIBRARY = ModuleVersion("example.org/Library", "v1.0.0")
 DEEP = ModuleVersion("example.org/deep", "v1.0.0")

@@ -102,6 +102,7 @@ async def test_files_are_served_when_the_commit_fails(world: World, monkeypatch:
         assert (await node.status())["held"]["files"] == 1
 
 
+@pytest.mark.slow
 async def test_queue_is_flushed_on_shutdown(world: World, tmp_path: Path) -> None:
     modules = [world.publish(ModuleVersion(WIDGET.path, f"v1.0.{i}")) for i in range(40)]
     async with world.node() as node, trio.open_nursery() as nursery:

@@ -372,6 +372,7 @@ async def fetch_all(client: Client) -> int:
     return used_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.limits(
     maintenance=MaintenanceLimits(first_check_delay=0.0, check_interval=0.05, stuck_check_interval=0.05)
 )
@@ -407,6 +408,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
         assert world.request_count(".zip") == zip_requests + 3
 
 
+@pytest.mark.slow
 @pytest.mark.limits(
     maintenance=MaintenanceLimits(first_check_delay=0.0, check_interval=0.05, stuck_check_interval=0.05)
 )

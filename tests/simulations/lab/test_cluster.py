@@ -40,7 +40,7 @@ def skip_reason() -> str:
     return unavailable_reason() or ""
 
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
 
 
 @pytest.fixture(scope="module")

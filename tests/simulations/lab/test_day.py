@@ -16,6 +16,7 @@ SEED = 1
 STEPS = 8
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.go,
     pytest.mark.skipif(bool(skip_reason()), reason=skip_reason()),
     pytest.mark.skipif(shutil.which("nft") is None, reason="no nft command"),
@@ -23,6 +24,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.waits
 @pytest.mark.timeout(900)
 def test_commands_of_a_working_day_work_during_an_outage(tmp_path: Path) -> None:
     assert GO is not None

@@ -23,6 +23,7 @@ def have_namespaces() -> bool:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.skipif(shutil.which("unshare") is None, reason="no network namespaces")
 def test_nothing_is_worse_through_the_node() -> None:

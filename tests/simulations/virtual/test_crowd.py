@@ -33,6 +33,8 @@ from simulations.virtual.mesh_cluster import MeshCluster
 from simulations.virtual.topology import CABLE, Location, Site
 from simulations.virtual.zips import Zips
 
+pytestmark = pytest.mark.slow
+
 SEATS = Seats(vetting_threshold=5, crowd_threshold=10, target=12, maximum=16)
 LIMITS = MeshLimits(seats=SEATS)
 SMALL = Scenario(description="", nodes=40, arriving=10, newcomers_at=30, builds_at=(40,), duration=200, limits=LIMITS)

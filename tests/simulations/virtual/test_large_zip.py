@@ -6,6 +6,8 @@ import pytest
 
 from simulations.large_zip import Fault, Room, main, time_alone
 
+pytestmark = pytest.mark.slow
+
 SIZE = 10 << 20
 
 

@@ -52,6 +52,7 @@ def write_athens(root: Path, module: ModuleVersion, code: bytes) -> bytes:
     return data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_tampered", [False, True])
 async def test_bucket_is_verified_offline_with_its_own_records(
     world: World, bucket: Bucket, is_tampered: bool

@@ -13,6 +13,8 @@ from tests.polling import wait_until
 from tests.sources.bucket.test_uploads import QUICK, download, key, wait_uploaded
 from tests.world import open_world, quick_zip, zip_h1
 
+pytestmark = pytest.mark.slow
+
 SECRET = ModuleVersion("corp.example/secret", "v1.0.0")
 MOD = b"module corp.example/secret\n"
 

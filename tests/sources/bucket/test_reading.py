@@ -27,6 +27,8 @@ from tests.proxy.fetch.test_prefetch import sums
 from tests.sources.bucket.conftest import use_endpoint
 from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_until_connected, zip_h1
 
+pytestmark = pytest.mark.slow
+
 ZIP, MOD, INFO = (FileKey(WIDGET, kind) for kind in (FileKind.ZIP, FileKind.MOD, FileKind.INFO))
 
 

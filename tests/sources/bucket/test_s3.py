@@ -25,6 +25,8 @@ from tests.sources.bucket.conftest import use_endpoint
 from tests.sources.bucket.fake_s3 import PIECE_SIZE, fake_s3
 from tests.world import noise
 
+pytestmark = pytest.mark.slow
+
 URL = "s3://modules"
 LEGACY = ModuleVersion("example.org/legacy", "v2.0.0+incompatible")
 

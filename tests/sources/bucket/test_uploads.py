@@ -25,6 +25,8 @@ from tests.world import WIDGET, Client, World, noise, open_world
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 GADGET = ModuleVersion("example.org/Acme/gadget", "v1.1.0")
 NEWER = replace(WIDGET, version="v1.2.0")
 QUICK = MaintenanceLimits(uploads=UploadLimits(batch_delay=0.01, backoff=Backoff(0.02, 0.02), recheck_interval=0.1))

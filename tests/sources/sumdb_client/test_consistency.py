@@ -288,6 +288,7 @@ async def test_unchecked_heads_are_bounded(data: Path, source: LogSource) -> Non
         assert "3 signed tree heads" in str(node.statistics().problem)
 
 
+@pytest.mark.slow
 async def test_heads_with_one_peers_records_cost_one_attempt(tmp_path: Path, source: LogSource) -> None:
     cluster, upstream = Cluster(), LogSource(source.log)
     async with (
@@ -316,6 +317,7 @@ class HangingSource(LogSource):
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
+@pytest.mark.slow
 async def test_build_waits_only_once_for_a_hanging_tile(data: Path, log: ForkableLog) -> None:
     source = HangingSource(log)
     async with open_node(data, source, limits=SumdbLimits(upstream_head_start=0.5)) as node:
@@ -363,18 +365,21 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, expect_un
         return tile_requests(source)
 
 
+@pytest.mark.slow
 async def test_older_heads_that_end_in_the_same_tile_share_one_request(data: Path) -> None:
     log = base(65_400).fork()
     requests = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], expect_unchecked=False)
     assert requests <= 2 + 7  # Two of the tiles are for the records.
 
 
+@pytest.mark.slow
 async def test_scattered_heads_are_rate_limited(data: Path) -> None:
     log = base(65_400).fork()
     requests = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], expect_unchecked=True)
     assert requests <= 1 + LIMITS.record_head_rate_limit[1]
 
 
+@pytest.mark.slow
 async def test_missing_tiles_are_not_requested_repeatedly(data: Path) -> None:
     log = base(65_400).fork()
     log.omit("tile/8/0/100")
@@ -382,6 +387,7 @@ async def test_missing_tiles_are_not_requested_repeatedly(data: Path) -> None:
     assert requests <= 1 + 2 * LIMITS.record_head_rate_limit[1]
 
 
+@pytest.mark.slow
 async def test_many_newer_heads_cost_one_advance_to_the_latest(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
@@ -398,6 +404,7 @@ async def test_many_newer_heads_cost_one_advance_to_the_latest(data: Path, sourc
         assert node.statistics().heads == 2
 
 
+@pytest.mark.slow
 async def test_fork_among_many_heads_is_detected(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)

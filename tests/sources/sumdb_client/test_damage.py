@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 from tests.sources.sumdb_client.world import H1, TOML
 
 
+@pytest.mark.slow
 async def test_damaged_tiles_and_records_are_refetched(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)

@@ -82,6 +82,7 @@ async def test_many_peers_at_once_share_one_request_for_the_first_head(data: Pat
     assert source.requests.count("latest") == 1
 
 
+@pytest.mark.slow
 async def test_check_is_deferred_while_the_upstream_is_unreachable(data: Path, source: LogSource) -> None:
     source.online = False
     async with open_node(data, source) as node:
@@ -139,6 +140,7 @@ async def test_forked_head_beyond_the_upstreams_tree_is_deferred(data: Path, sou
         assert len(alarms) == 1
 
 
+@pytest.mark.slow
 async def test_checks_of_older_heads_are_rate_limited(data: Path, mock_clock: trio.testing.MockClock) -> None:
     log = base(BIG).fork()
     source = LogSource(log)

@@ -112,6 +112,7 @@ async def test_go_detects_tampering_in_a_nodes_files(tmp_path: Path, log: Forkab
     assert "checksum mismatch" in result.stderr
 
 
+@pytest.mark.slow
 async def test_go_keeps_working_while_the_log_and_the_node_advance(tmp_path: Path, log: ForkableLog) -> None:
     """The head in GOPATH outlives the module cache, and the node's files must remain valid for it."""
     data = tmp_path / "data"

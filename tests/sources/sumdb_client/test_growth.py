@@ -143,6 +143,7 @@ async def play(history: NodeHistory, steps: list[tuple[str, int]]) -> None:
         await history.check_all(node)
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from([1, 3, 250, 256, 600, 65_400]),
     st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 200)), min_size=1, max_size=25),

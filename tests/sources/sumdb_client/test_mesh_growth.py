@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.client import CachingSumdbClient
     from p2pmods.testing.sumdb import ForkableLog
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("ann", "ben", "cal")
 CLIENTS = 2  # Per node. Client 0 is the one whose GOPATH the node reads.
 

@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.log import VerifiedLog
     from tests.sources.sumdb_client.cluster import Tamper
 
+pytestmark = pytest.mark.slow
+
 OTHER = ModuleVersion("example.com/filler", "v0.299.0")  # The record before TOML's.
 
 

@@ -57,6 +57,7 @@ def start_lock_holder(data: Path) -> subprocess.Popen[str]:
     return process
 
 
+@pytest.mark.slow
 def test_second_node_cannot_open_a_locked_store_and_learns_the_owner(data: Path) -> None:
     with start_lock_holder(data) as process:
         with pytest.raises(StoreError, match=f"in use by p2pmods process {process.pid}\nhint: stop"):
@@ -65,6 +66,7 @@ def test_second_node_cannot_open_a_locked_store_and_learns_the_owner(data: Path)
     Store.open(data, limits=StoreLimits()).close()
 
 
+@pytest.mark.slow
 def test_killed_node_releases_its_lock(data: Path) -> None:
     with start_lock_holder(data) as process:
         process.kill()

@@ -60,6 +60,7 @@ async def advance(data: Path, log: ForkableLog) -> None:
         await node.prove(NEW)
 
 
+@pytest.mark.slow
 async def test_a_kill_between_any_two_writes_leaves_the_old_state_or_the_new(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -111,6 +112,7 @@ async def test_files_that_fail_to_save_are_served_from_memory_and_written_later(
     assert not list((tmp_path / "tmp").iterdir())
 
 
+@pytest.mark.slow
 def test_unsaved_files_in_memory_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = SumdbFiles(tmp_path, LOG.name)
     fail_after(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
@@ -122,6 +124,7 @@ def test_unsaved_files_in_memory_are_bounded(tmp_path: Path, monkeypatch: pytest
         )
 
 
+@pytest.mark.slow
 def test_only_the_newest_heads_are_listed_but_all_tiles_stay(tmp_path: Path) -> None:
     files = SumdbFiles(tmp_path, LOG.name)
     log = LOG.fork(700)

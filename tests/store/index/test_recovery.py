@@ -220,6 +220,7 @@ def copy(source: Path, target: Path) -> None:
             os.link(path, destination)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(flips=FLIPS)
 def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[float, int]]) -> None:
@@ -300,6 +301,7 @@ async def test_index_corrupted_while_open_is_rebuilt(data: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> None:
     fill(store)
     for _ in range(5000):

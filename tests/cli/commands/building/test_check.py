@@ -92,7 +92,7 @@ def check(project: Project, capsys: pytest.CaptureFixture[str]) -> Any:
     return run
 
 
-pytestmark = [pytest.mark.go, pytest.mark.usefixtures("go_command")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.usefixtures("go_command")]
 
 
 def test_project_with_all_dependencies_cached_is_ready(project: Project, check: Any) -> None:

@@ -17,6 +17,8 @@ from tests.world import quick_zip, zip_h1
 if TYPE_CHECKING:
     from tests.world import World
 
+pytestmark = pytest.mark.slow
+
 PARENT: Final = ModuleVersion("example.org/parent", "v1.0.0")
 NESTED: Final = ModuleVersion("example.org/parent/nested", "v1.0.0")
 REASONS: Final = {

@@ -27,6 +27,7 @@ async def listed(run):
     return json.loads((await run("projects", "--json")).out)["projects"]
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_the_list_is_edited_while_the_node_is_stopped(home):
     sandbox = Sandbox(home)
@@ -57,6 +58,7 @@ async def readiness(sandbox, project, **env):
     return [" ready " in table, count == 1, check.status == 0], table
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_readiness_follows_the_files_of_every_build_at_once(home):
     sandbox = Sandbox(home)
@@ -77,6 +79,7 @@ async def test_readiness_follows_the_files_of_every_build_at_once(home):
     assert (verdicts, "unknown: go.sum" in table) == ([False] * 3, True)
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_only_the_module_cache_counts_for_a_path_that_bypasses_the_node(home):
     sandbox = Sandbox(home)
@@ -94,6 +97,7 @@ async def test_only_the_module_cache_counts_for_a_path_that_bypasses_the_node(ho
     assert (await readiness(sandbox, project, **env))[0] == [True] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_only_the_module_cache_counts_once_goproxy_no_longer_has_the_node(home):
     sandbox = Sandbox(home)
@@ -107,6 +111,7 @@ async def test_only_the_module_cache_counts_once_goproxy_no_longer_has_the_node(
     assert (await readiness(sandbox, project, **env))[0] == [False] * 3
 
 
+@pytest.mark.slow
 @needs_linux
 @pytest.mark.go
 @pytest.mark.usefixtures("impatient")
@@ -127,7 +132,7 @@ async def test_earlier_member_is_told_once_how_to_agree(machine):
 
 @needs_linux
 @pytest.mark.go
-@pytest.mark.timeout(300)
+@pytest.mark.waits
 @pytest.mark.usefixtures("node_processes")
 async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machine):
     require_git()

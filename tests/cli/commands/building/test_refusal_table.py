@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 NOTICE: Final = "The module proxy considers this module to be malicious"
 RULE: Final = '[[deny]]\nmodule = "example.org/*/denied"\nreason = "steals credentials"\n'
 REASONS: Final = {"denied": "steals credentials", "removed": "blocked with `p2pmods rm`", "malware": "as malware"}

@@ -14,7 +14,7 @@ import trio
 from tests.cli.sandbox import COLOR, GREET
 from tests.polling import wait_until
 
-pytestmark = [pytest.mark.go, pytest.mark.posix("sh"), pytest.mark.usefixtures("go_command")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("sh"), pytest.mark.usefixtures("go_command")]
 
 
 async def test_each_go_command_in_a_script_is_checked_against_its_own_go_sum(sandbox):

@@ -45,6 +45,7 @@ async def test_run_starts_no_go_command_that_needs_a_refused_version_from_the_mo
         assert (repair.status, "SEC-142" in repair.err) == (0, False)
 
 
+@pytest.mark.slow
 async def test_run_installs_no_program_that_links_a_refused_version(sandbox, project):
     tool = ModuleVersion("example.com/tool", "v1.0.0")
     mod = f"module {tool.path}\n\ngo 1.21\n\nrequire {GREET.path} {GREET.version}\n".encode()
@@ -66,6 +67,7 @@ async def test_run_builds_with_no_refused_toolchain_from_the_module_cache(sandbo
     assert (result.status, "not running" in result.err, str(toolchain) in result.err) == (1, True, True)
 
 
+@pytest.mark.slow
 async def test_status_reports_a_project_until_it_stops_using_the_version(sandbox, project):
     async def reported(cwd=None):
         report = json.loads((await sandbox.p2pmods("status", "--json", cwd=cwd, P2PMODS_DENY=DENY)).out)
@@ -79,6 +81,7 @@ async def test_status_reports_a_project_until_it_stops_using_the_version(sandbox
     assert await reported() == []
 
 
+@pytest.mark.slow
 async def test_go_requests_private_modules_from_the_node_only_if_one_may_be_refused(sandbox):
     async def no_proxy(private, *command):
         env = {"P2PMODS_DENY": DENY, "GOPRIVATE": private}
@@ -100,6 +103,7 @@ async def test_a_program_that_downloads_a_refused_private_version_fails(sandbox)
     assert (result.status, "see SEC-142" in result.err) == (1, True)
 
 
+@pytest.mark.slow
 async def test_run_starts_no_program_in_a_project_that_requires_a_refused_private_version(sandbox):
     env, directory = {"P2PMODS_DENY": DENY, "GOPRIVATE": "example.com"}, sandbox.project(GREET)
     with sandbox.node(**env):

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from tests.cli.runner import CommandResult
 
-pytestmark = [pytest.mark.go, pytest.mark.usefixtures("go_command")]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.usefixtures("go_command")]
 
 APP, NESTED, LIB, UNUSED = (
     ModuleVersion(f"example.com/team/{name}", "v1.0.0") for name in ("app", "app/nested", "lib", "unused")

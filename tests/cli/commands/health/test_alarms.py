@@ -106,6 +106,7 @@ def test_show_prints_hashes_record_source_clients_and_evidence(data: Path) -> No
     assert json.loads(alarms("show", alarm["id"], "--json").out) == alarm
 
 
+@pytest.mark.slow
 def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
     change_store(
         data, tampered(WIDGET, f"https://{HOSTILE}", HOSTILE), lambda store: store.raise_alarm(HOSTILE, HOSTILE)
@@ -118,6 +119,7 @@ def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
         assert not {"\x1b", "\u202e"} & set(invocation.out + invocation.err)
 
 
+@pytest.mark.slow
 def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:
     change_store(data, tampered(WIDGET))
     [alarm] = listed()
@@ -144,6 +146,7 @@ def test_alarm_is_raised_even_if_the_evidence_cannot_be_saved(data: Path, monkey
     assert ACTUAL_HASH in output
 
 
+@pytest.mark.slow
 def test_cleared_alarms_stay_cleared_after_the_index_is_lost(data: Path) -> None:
     change_store(
         data, tampered(WIDGET), tampered(OTHER), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two")
@@ -175,6 +178,7 @@ def colliding_ids() -> tuple[str, str, str]:
     raise AssertionError("unreachable")
 
 
+@pytest.mark.slow
 def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
     start, first, other = colliding_ids()
     change_store(data, lambda store: store.raise_alarm(first, "look"), lambda store: store.raise_alarm(other, "look"))
@@ -234,6 +238,7 @@ def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path)
     assert listed() == []
 
 
+@pytest.mark.slow
 def test_a_thousand_alarms_are_listed_and_cleared(data: Path) -> None:
     change_store(
         data, *(lambda store, n=n: store.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000))

@@ -59,6 +59,7 @@ async def failed_checks(sandbox: Sandbox, **env: str) -> dict[str, str]:
     return remedies
 
 
+@pytest.mark.slow
 async def test_healthy_node_passes_every_check(sandbox: Sandbox) -> None:
     assert await failed_checks(sandbox) == {}
     assert not sandbox.data.exists()
@@ -86,6 +87,7 @@ async def test_fresh_machine_is_told_that_nothing_is_set_up(sandbox: Sandbox) ->
     assert {"GOPROXY", "alarms"} <= {check["name"] for check in report["checks"] if not check["checked"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flag", ["--no-mesh", "--sumdb=off"])
 async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(sandbox: Sandbox, flag: str) -> None:
     with sandbox.started("up", flag, P2PMODS_MESH="on") as process:
@@ -94,6 +96,7 @@ async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(sandbox: San
     assert re.search(r"^- Peers +peer sharing is off", output, re.MULTILINE)
 
 
+@pytest.mark.slow
 async def test_port_in_use_fails_and_names_the_listener(sandbox: Sandbox) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
@@ -106,6 +109,7 @@ async def test_port_in_use_fails_and_names_the_listener(sandbox: Sandbox) -> Non
     assert summary == "Found 1 problem."
 
 
+@pytest.mark.slow
 async def test_bad_go_settings_get_a_command_that_fixes_them(sandbox: Sandbox) -> None:
     remedies = await failed_checks(
         sandbox, GOFLAGS="-mod=vendor", GOPRIVATE="https://git.corp.example", SSL_CERT_FILE="/no/file"
@@ -125,6 +129,7 @@ async def test_bad_go_settings_get_a_command_that_fixes_them(sandbox: Sandbox) -
     }
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.posix("a POSIX shell")
 @pytest.mark.parametrize(

@@ -12,6 +12,8 @@ from tests.cli.commands.building.test_refusal_table import NodeOwner
 if TYPE_CHECKING:
     from tests.world import World
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("content", "error"),

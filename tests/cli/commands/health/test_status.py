@@ -187,6 +187,7 @@ def test_status_and_doctor_do_not_start_a_node_through_its_socket(
             held.accept()
 
 
+@pytest.mark.slow
 async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(sandbox: Sandbox) -> None:
     cluster, cache = Cluster(sandbox), sandbox.home / "ann-modules"
     with ExitStack() as nodes:
@@ -217,6 +218,7 @@ async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(s
     assert "office (not connected)" in await cluster.run_text("bob", "status")
 
 
+@pytest.mark.slow
 async def test_savings_count_only_avoided_downloads_and_survive_a_restart(sandbox: Sandbox) -> None:
     async def saved_files() -> int:
         saved = json.loads((await sandbox.p2pmods("status", "--json")).out)["saved_today"]

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.usefixtures("node_processes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("node_processes")]
 FLAGS = {"listen": "127.0.0.1:0", "mesh": False, "upstream": "off"}
 
 

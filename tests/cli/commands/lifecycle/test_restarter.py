@@ -74,6 +74,7 @@ def test_a_damaged_record_never_keeps_the_node_from_starting(tmp_path: Path, con
     assert StartRecord(str(tmp_path / "starts")).begin(1e9) <= restarter.MAX_DELAY
 
 
+@pytest.mark.slow
 @pytest.mark.posix("signals")
 @pytest.mark.usefixtures("background")
 def test_a_killed_node_is_restarted_and_requests_wait_for_it(data: Path) -> None:
@@ -96,6 +97,7 @@ def test_a_killed_node_is_restarted_and_requests_wait_for_it(data: Path) -> None
     assert (find_restarter(), find_node(data)) == (None, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [("stop",), ("service", "remove"), ("restart",)])
 @pytest.mark.usefixtures("background")
 def test_commands_end_a_restarter_whose_node_keeps_failing(
@@ -209,6 +211,7 @@ def test_under_a_service_manager_a_failing_node_delays_itself_until_it_is_stoppe
     assert "not running" in p2pmods_in_process("stop").out
 
 
+@pytest.mark.slow
 def test_restart_updates_the_systemd_unit_of_an_earlier_release(
     data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,6 +224,7 @@ def test_restart_updates_the_systemd_unit_of_an_earlier_release(
     assert "RestartSec=1\n" in current
 
 
+@pytest.mark.slow
 def test_the_launchd_agent_has_a_socket_only_in_strict_mode(
     data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

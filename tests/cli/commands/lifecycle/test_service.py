@@ -54,6 +54,7 @@ def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return unit
 
 
+@pytest.mark.slow
 @on_linux
 async def test_service_saves_flags_without_exposing_secrets(sandbox: Sandbox, unit: Path) -> None:
     secret = f"office:{'5a' * 32}"
@@ -81,6 +82,7 @@ async def test_service_saves_flags_without_exposing_secrets(sandbox: Sandbox, un
     assert (await sandbox.p2pmods("service", "status")).status == 1
 
 
+@pytest.mark.slow
 @on_linux
 async def test_remove_stops_the_node_and_keeps_the_data(sandbox: Sandbox, unit: Path) -> None:
     assert (await sandbox.p2pmods("service", "install")).status == 0
@@ -150,6 +152,7 @@ async def test_unit_written_by_the_user_is_not_replaced(sandbox: Sandbox, unit: 
     assert "--seed" in unit.read_text()
 
 
+@pytest.mark.slow
 async def test_stop_ends_a_foreground_node(sandbox: Sandbox) -> None:
     with sandbox.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")

@@ -110,6 +110,7 @@ def manager(sandbox: Sandbox, systemctl_log: Path) -> Iterator[Manager]:
             yield manager
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_go_starts_the_node_and_a_stopped_node_is_started_again(
     sandbox: Sandbox, manager: Manager, go_command: Path
@@ -132,6 +133,7 @@ async def test_go_starts_the_node_and_a_stopped_node_is_started_again(
     assert (node["api"], node["pid"]) == (url, manager.nodes[1].pid), "`get` uses the service, not a node of its own"
 
 
+@pytest.mark.slow
 async def test_a_node_that_cannot_start_refuses_requests_and_commands_say_why(
     sandbox: Sandbox, manager: Manager
 ) -> None:
@@ -146,6 +148,7 @@ async def test_a_node_that_cannot_start_refuses_requests_and_commands_say_why(
         await trio.to_thread.run_sync(lifecycle.activate, sandbox.data)
 
 
+@pytest.mark.slow
 async def test_after_a_change_of_listen_the_node_serves_both_ports(sandbox: Sandbox, manager: Manager) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         new = Address(*probe.getsockname())
@@ -176,6 +179,7 @@ def test_a_command_that_moves_the_socket_to_a_new_listen_port_moves_goproxy_too(
     assert subprocess.check_output([go_command, "env", "GOPROXY"], text=True).startswith("http://127.0.0.1:4001")
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.parametrize("cause", ["taken at login", "taken before up", "left behind", "left behind and open"])
 async def test_the_socket_unit_and_goproxy_follow_a_node_that_has_moved(
@@ -215,6 +219,7 @@ async def test_the_socket_unit_and_goproxy_follow_a_node_that_has_moved(
     assert calls[-1].endswith("--no-block restart p2pmods") == (cause != "taken before up")
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.parametrize("change", ["set listen 127.0.0.1:4001", "unset listen"])
 def test_config_moves_a_socket_that_is_not_open_together_with_goproxy(
@@ -360,6 +365,7 @@ def test_the_node_takes_the_socket_that_its_launchd_agent_declares(monkeypatch: 
         assert (listener.fileno(), len(freed)) == (array[0], 1)
 
 
+@pytest.mark.slow
 def test_the_socket_unit_follows_the_docker_setting_and_the_bridge(
     home: Path, systemctl_log: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -21,6 +21,8 @@ from tests.cli.sandbox import GREET, Sandbox, read_until
 if TYPE_CHECKING:
     from subprocess import Popen
 
+pytestmark = pytest.mark.slow
+
 ZIP = f"/{GREET.path}/@v/{GREET.version}.zip"
 
 

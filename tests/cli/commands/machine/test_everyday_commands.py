@@ -36,7 +36,11 @@ if TYPE_CHECKING:
 
     from tests.cli.commands.machines import Machine
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
 
 TEAM = ("team", "create", "office", "--private", "git.corp.example")
 LATER = ModuleVersion("example.com/later", "v1.0.0")

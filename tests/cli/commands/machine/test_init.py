@@ -115,6 +115,7 @@ async def test_declining_changes_nothing(machine: Any, monkeypatch: pytest.Monke
     assert (done.status, "canceled" in done.err, ann.data.exists()) == (1, True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 async def test_join_succeeds_alone_and_the_build_cache_needs_its_own_yes(
     machine: Any, monkeypatch: pytest.MonkeyPatch
@@ -141,6 +142,7 @@ def cache_secret(machine: Machine) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_private_modules_are_served_only_after_a_separate_yes(
     machine: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +186,7 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     assert json.loads((await bob.run("offered", "--json")).out)["private"] == []
 
 
+@pytest.mark.slow
 async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     ann = machine()
     cache_secret(ann)
@@ -204,6 +207,7 @@ async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkey
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(machine: Any) -> None:
     ann = machine()
@@ -216,6 +220,7 @@ async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(m
     assert "p2pmods run" in out
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), UserError("the last check failed")], ids=["Ctrl-C", "error"])
 async def test_a_late_failure_restores_the_earlier_setup(
@@ -242,6 +247,7 @@ async def test_a_late_failure_restores_the_earlier_setup(
         assert json.loads((ann.data / "swarms.json").read_text()).get("public", True)
 
 
+@pytest.mark.slow
 async def test_a_node_that_macos_blocks_from_the_lan_is_not_called_ready(
     machine: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -269,6 +275,7 @@ async def test_an_invite_for_another_team_of_the_same_name_is_refused(machine: A
     assert (done.status, "team leave --team office" in done.err, ann.files()) == (1, True, before)
 
 
+@pytest.mark.slow
 async def test_setup_says_how_to_get_the_private_modules_of_the_team(machine: Any) -> None:
     ann = machine()
     assert (await ann.run("swarm", "join", INVITE)).status == 0
@@ -276,6 +283,7 @@ async def test_setup_says_how_to_get_the_private_modules_of_the_team(machine: An
     assert "only from your Git host" not in (await ann.run("setup", "--strict")).out
 
 
+@pytest.mark.slow
 async def test_run_explains_an_unset_team_and_init_decides_about_the_public_swarm(
     machine: Callable[..., Machine],
 ) -> None:

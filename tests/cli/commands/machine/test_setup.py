@@ -105,6 +105,7 @@ def test_a_second_setup_changes_nothing(go_command: Path, data: Path) -> None:
     assert go_env(go_command, "GOPROXY") == written
 
 
+@pytest.mark.slow
 def test_undo_works_after_switching_mode_and_port(go_command: Path, env_file: Path) -> None:
     for arguments in (["--strict"], [], ["--listen", "127.0.0.1:4444"], ["--strict", "--listen", "127.0.0.1:4444"]):
         assert p2pmods_in_process("setup", *arguments).status == 0
@@ -159,6 +160,7 @@ def address() -> Iterator[tuple[str, socket.socket]]:
         yield f"127.0.0.1:{taken.getsockname()[1]}", taken
 
 
+@pytest.mark.slow
 @pytest.mark.posix("a variable before a command")
 def test_setup_reports_a_stopped_node_and_another_listener_on_its_port(
     address: tuple[str, socket.socket], data: Path
@@ -210,6 +212,7 @@ def test_undo_removes_the_node_from_an_edited_list_without_a_record(go_command: 
     assert go_env(go_command, "GOPROXY") == "https://mine.example,direct"
 
 
+@pytest.mark.slow
 def test_setup_adds_team_patterns_to_goprivate_and_undo_removes_them(
     go_command: Path, data: Path, env_file: Path
 ) -> None:
@@ -277,6 +280,7 @@ def test_failed_setup_leaves_no_record(path_with_read_only_go: str, data: Path) 
     assert not (data / "setup.json").exists()
 
 
+@pytest.mark.slow
 def test_failed_setup_keeps_the_previous_record(path_with_read_only_go: str, data: Path) -> None:
     assert p2pmods_in_process("setup").status == 0
     before = (data / "setup.json").read_text()
@@ -346,6 +350,7 @@ def test_print_shows_the_complete_undo_of_a_strict_setup(env_file: Path) -> None
     assert undo[:3] == ["p2pmods", "setup", "--undo"], "No single `go` command can both write and remove."
 
 
+@pytest.mark.slow
 def test_undo_keeps_the_private_paths_that_were_there_before_the_setup(data: Path, env_file: Path) -> None:
     team = PrivateSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
     assert p2pmods_in_process("swarm", "join", format_invite(team)).status == 0

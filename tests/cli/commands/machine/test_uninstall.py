@@ -42,6 +42,7 @@ def files_below(home: Path) -> set[str]:
     return {name for name in found if not name.startswith(ignored) and name != ".config"}
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd")
 async def test_uninstall_leaves_nothing_behind(
@@ -188,6 +189,7 @@ async def test_uninstall_warns_of_data_that_exists_nowhere_else(sandbox: Sandbox
     assert f"evidence for alarms is in {sandbox.data / 'evidence'}\n" in output
 
 
+@pytest.mark.slow
 async def test_uninstall_stops_a_running_node(sandbox: Sandbox) -> None:
     with sandbox.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")

@@ -10,7 +10,11 @@ import pytest
 from tests.cli.commands.teams.test_team import create, succeeds
 from tests.polling import wait_until
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
 
 
 async def present(user):

@@ -26,6 +26,8 @@ from tests.proxy.fetch.test_upstream_block_check import MALWARE
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 
 # Not a main package, for which `go` would compile the whole runtime.
 APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'

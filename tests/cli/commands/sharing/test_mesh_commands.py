@@ -21,6 +21,8 @@ from tests.polling import wait_until
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
+pytestmark = pytest.mark.slow
+
 SECRET = "5a" * 32
 MESH_ENV: dict[str, Any] = {
     "P2PMODS_NAME": "off",

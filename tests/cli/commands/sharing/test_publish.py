@@ -88,6 +88,7 @@ UNUSUAL_FILES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.posix("links, and file names that Windows lacks")
 def test_hash_matches_go_for_the_pushed_tag(repository: Path, home: Path, go_command: Path) -> None:
@@ -239,6 +240,7 @@ def test_upload_token_is_stable_and_private(home: Path) -> None:
         assert stat.S_IMODE((data / "publish.json").stat().st_mode) == 0o600
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_line_endings_that_git_converts_are_published_as_go_sees_them(
     sandbox: Sandbox, repository: Path, go_command: Path
@@ -264,6 +266,7 @@ def test_git_error_about_dubious_ownership_is_passed_on(repository: Path) -> Non
     assert f"git config --global --add safe.directory {repository}" in result.err
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_published_module_builds_offline(sandbox: Sandbox, repository: Path, go_command: Path) -> None:
     private = {"GOPRIVATE": "git.corp.example"}

@@ -16,6 +16,8 @@ from tests.cli.sandbox import GREET, Sandbox, read_until
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'
 
 

@@ -159,6 +159,7 @@ def test_uninstall_disables_the_shared_build_cache(tmp_path, env):
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 async def test_get_build_downloads_compiled_packages_and_commands_report_them(tmp_path):
     async with open_world(tmp_path) as world, open_cluster(world) as cluster:
         team = Team(cluster)

@@ -11,7 +11,11 @@ from p2pmods.config.team_document import document_path, policy_copy_path
 from tests.cli.commands.teams.test_team import create, fails, succeeds
 from tests.cli.sandbox import GREET
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
 UNKNOWN = "the policy of team office is unknown"
 PREVIOUS = "so the previous one applies"
 

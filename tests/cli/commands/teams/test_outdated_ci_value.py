@@ -8,7 +8,11 @@ import pytest
 
 from tests.cli.commands.teams.test_team import create, fails, succeeds
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
 
 
 async def test_new_private_path_needs_a_new_ci_value(machine):

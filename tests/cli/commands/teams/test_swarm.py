@@ -54,6 +54,7 @@ def bob(sandbox: Sandbox) -> Person:
     return Person(sandbox, "bob")
 
 
+@pytest.mark.slow
 async def test_create_and_join_give_access_to_the_cache_of_a_teammate(
     sandbox: Sandbox, ann: Person, bob: Person
 ) -> None:
@@ -76,6 +77,7 @@ async def test_create_and_join_give_access_to_the_cache_of_a_teammate(
         assert [swarm_entry["name"] for swarm_entry in await bob.swarms()] == ["bob"]
 
 
+@pytest.mark.slow
 async def test_invite_without_a_running_node_has_the_address_of_the_next_start(ann: Person, bob: Person) -> None:
     created = await ann.run("swarm", "create", "office")
     assert "not running" in created.out
@@ -91,6 +93,7 @@ async def test_invite_without_a_running_node_has_the_address_of_the_next_start(a
             await wait_until(is_connected, interval=0.05)
 
 
+@pytest.mark.slow
 async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
     sandbox: Sandbox, ann: Person, bob: Person
 ) -> None:
@@ -153,6 +156,7 @@ def settings(go_env: dict[str, str]) -> list[str]:
     return sorted(Path(go_env["GOENV"]).read_text().splitlines()) if Path(go_env["GOENV"]).exists() else []
 
 
+@pytest.mark.slow
 async def test_join_adds_private_patterns_to_go_settings_until_leave(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
@@ -188,6 +192,7 @@ async def test_join_keeps_private_modules_on_a_corporate_proxy(
     assert settings(go_env) == ["GONOPROXY=none", "GOPRIVATE=*.corp.example"]
 
 
+@pytest.mark.slow
 async def test_leave_keeps_patterns_that_another_team_shares(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
@@ -202,6 +207,7 @@ async def test_leave_keeps_patterns_that_another_team_shares(
     assert "Ran `go env -u GOPRIVATE`" in left.out
 
 
+@pytest.mark.slow
 async def test_join_warns_of_a_variable_that_overrides_go_settings(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
@@ -249,6 +255,7 @@ async def test_patterns_dropped_while_the_node_is_stopped_stay_private(bob: Pers
     assert [swarm_entry["no_sumdb"] for swarm_entry in lists] == ["a.example", "b.example"]
 
 
+@pytest.mark.slow
 async def test_patterns_of_an_existing_team_change_only_with_the_private_flag(ann: Person) -> None:
     """A team from an earlier version has no patterns, whatever GOPRIVATE is now."""
     await ann.run("swarm", "create", "office")

@@ -16,7 +16,11 @@ from tests.cli.runner import answer, is_one_error
 from tests.cli.sandbox import GREET
 from tests.polling import wait_until
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
 
 
 async def create(ann, *flags):

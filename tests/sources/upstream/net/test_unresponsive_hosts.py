@@ -128,6 +128,7 @@ async def test_dead_idle_connection_is_hedged_without_a_retry(fake: FakeUpstream
         assert client.statistics()[0].retries == 0
 
 
+@pytest.mark.slow
 async def test_slow_host_gets_few_hedged_requests(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
     with open_client(replace(LIMITS, hedge_delay=0.05)) as client:

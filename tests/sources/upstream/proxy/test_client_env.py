@@ -79,6 +79,7 @@ async def test_only_private_modules_use_the_client_environment(vcs: VersionContr
     assert "t0ken" not in await environ_for(vcs, SECRET)
 
 
+@pytest.mark.slow
 @posix
 async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
@@ -163,6 +164,7 @@ def test_unusual_variable_names_and_bytes_are_preserved() -> None:
     assert module.MAX_ENVIRON_SIZE > 6_000_000
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_path: Path) -> None:
     require_git()

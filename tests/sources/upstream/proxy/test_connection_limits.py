@@ -23,6 +23,8 @@ from p2pmods.testing import upstream_faults as faults
 if TYPE_CHECKING:
     from p2pmods.testing.upstream import FakeUpstream
 
+pytestmark = pytest.mark.slow
+
 FILES = 200
 REJECTIONS = {
     "429": faults.status(429),

@@ -42,6 +42,7 @@ def client_with(limits: UpstreamLimits) -> Iterator[ProxyClient]:
     client.close()
 
 
+@pytest.mark.slow
 async def test_tls_handshake_times_out() -> None:
     async def hang(stream: trio.SocketStream) -> None:
         await trio.sleep_forever()

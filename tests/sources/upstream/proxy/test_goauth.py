@@ -187,6 +187,7 @@ async def test_command_is_rerun_with_the_url_and_response_after_a_4xx(user: User
     client.close()
 
 
+@pytest.mark.slow
 async def test_expired_login_is_renewed_once_for_concurrent_requests(user: User, secure: FakeUpstream) -> None:
     login = Login("Bearer 0")
     secure.fault("/", login)
@@ -204,6 +205,7 @@ async def test_expired_login_is_renewed_once_for_concurrent_requests(user: User,
     client.close()
 
 
+@pytest.mark.slow
 async def test_git_credential_helper_is_queried_and_told_the_outcome(user: User, secure: FakeUpstream) -> None:
     secure.fault("/", Login(AUTH))
     user.program(
@@ -220,6 +222,7 @@ async def test_git_credential_helper_is_queried_and_told_the_outcome(user: User,
     client.close()
 
 
+@pytest.mark.slow
 async def test_daemon_started_by_a_command_is_not_killed(user: User, secure: FakeUpstream) -> None:
     pipe = user.home / "pipe"
     os.mkfifo(pipe)
@@ -357,6 +360,7 @@ def test_git_credential_output_is_parsed_like_go() -> None:
         parse_git_credential(b"password=x\n")
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_go_command_sends_the_same_credentials(user: User, secure: FakeUpstream) -> None:
     secure.fault("/", Login("Bearer late"))

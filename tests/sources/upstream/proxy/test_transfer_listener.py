@@ -74,6 +74,7 @@ async def test_servers_are_reported_for_every_attempt(fake: FakeUpstream) -> Non
     assert await reported_servers(fake.url) == [[LOOPBACK]] * 2
 
 
+@pytest.mark.slow
 async def test_request_with_credentials_is_not_public(secure: FakeUpstream, tmp_path: Path) -> None:
     environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
     assert await reported_servers(secure.url, environ) == [[LOOPBACK]]

@@ -115,6 +115,7 @@ async def fetch(vcs: VersionControl, kind: FileKind, module: ModuleVersion = V1)
     return sink.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_three_files_take_two_runs_and_the_mod_builds_no_zip(vcs: VersionControl, temp: Path) -> None:
     assert await fetch(vcs, FileKind.MOD) == f"module {WIDGET}\n".encode()
@@ -125,6 +126,7 @@ async def test_three_files_take_two_runs_and_the_mod_builds_no_zip(vcs: VersionC
     assert vcs.runs == 2
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_concurrent_requests_share_one_run(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
@@ -133,6 +135,7 @@ async def test_concurrent_requests_share_one_run(vcs: VersionControl) -> None:
     assert vcs.runs == 1
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_module_in_a_subdirectory_has_its_own_tags(vcs: VersionControl) -> None:
     sub = ModuleVersion(f"{WIDGET}/sub", "v0.1.0")
@@ -140,6 +143,7 @@ async def test_module_in_a_subdirectory_has_its_own_tags(vcs: VersionControl) ->
     assert await vcs.versions(sub.path) == b"v0.1.0\n"
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_list_latest_and_branches_come_from_the_tags(vcs: VersionControl, host: GitHost) -> None:
     host.commit(WIDGET, {"go.mod": f"module {WIDGET}\n\nretract v1.0.0\n"}, "v1.1.0")
@@ -151,12 +155,14 @@ async def test_list_latest_and_branches_come_from_the_tags(vcs: VersionControl, 
     assert json.loads(await vcs.query(WIDGET, "main"))["Version"].startswith("v1.1.1-0.")
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_a_repository_without_tags_has_an_empty_list(vcs: VersionControl, host: GitHost) -> None:
     host.commit("github.com/acme/new", {"go.mod": "module github.com/acme/new\n"})
     assert await vcs.versions("github.com/acme/new") == b""
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_a_deleted_tag_is_not_found(vcs: VersionControl, host: GitHost) -> None:
     git(host.root / WIDGET, "tag", "-d", "v1.0.0")
@@ -226,6 +232,7 @@ async def test_unreachable_host_opens_the_circuit_breaker(temp: Path, host: GitH
     await vcs.aclose()
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_module_that_needs_a_newer_go_reports_the_version(vcs: VersionControl, host: GitHost) -> None:
     host.commit(WIDGET, {"go.mod": f"module {WIDGET}\n\ngo 1.99\n"}, "v1.5.0")
@@ -253,6 +260,7 @@ def commit_newer(host: GitHost) -> ModuleVersion:
     return ModuleVersion(WIDGET, "v1.5.0")
 
 
+@pytest.mark.slow
 @posix
 @pytest.mark.go
 async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
@@ -268,6 +276,7 @@ async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
     await vcs.aclose()
 
 
+@pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform != "linux" or platform.machine() != "x86_64", reason="needs linux/amd64")
 @pytest.mark.parametrize("setting", ["auto", "local"])
@@ -412,6 +421,7 @@ def test_dns_timeout_is_unreachable_rather_than_not_found() -> None:
     assert isinstance(classify_error(text, "/nowhere"), Unreachable)
 
 
+@pytest.mark.slow
 @posix
 async def test_timeout_kills_the_process_tree_and_removes_the_checkout(tmp_path: Path, temp: Path) -> None:
     pids = tmp_path / "pids"
@@ -629,6 +639,7 @@ async def test_expired_checkouts_are_removed(host: GitHost, temp: Path) -> None:
     assert list(temp.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.go
 async def test_direct_entry_uses_version_control(vcs: VersionControl, client: ProxyClient) -> None:
     upstreams = upstream("direct", client, vcs=vcs)

@@ -110,6 +110,7 @@ async def test_discovery_has_a_deadline(tmp_path: Path) -> None:
                 await vcs.versions("git.invalid/lib")
 
 
+@pytest.mark.slow
 async def test_outage_is_remembered_for_the_route_until_a_probe_gets_a_reply(tmp_path: Path) -> None:
     host = GitHost(tmp_path / "host")
     host.commit(LIB, {"go.mod": f"module {LIB}\n"}, "v1.0.0")
@@ -132,6 +133,7 @@ async def test_outage_is_remembered_for_the_route_until_a_probe_gets_a_reply(tmp
             assert not client.reachability.is_in_outage(route)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("autojump_clock")
 async def test_route_that_has_always_been_slow_can_finish_during_another_outage() -> None:
     class SlowTunnel:
@@ -148,6 +150,7 @@ async def test_route_that_has_always_been_slow_can_finish_during_another_outage(
         await client.host_checker.watch_route(SlowTunnel(), trio.Event())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["git", "http", "ssh"])
 async def test_host_that_has_accepted_the_connection_may_take_its_time(
     tmp_path: Path, scheme: str, monkeypatch: pytest.MonkeyPatch
