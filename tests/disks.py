@@ -1,4 +1,4 @@
-"""Helpers that make a data directory unwritable."""
+"""Helpers that make a data directory unwritable, or interrupt the writing."""
 
 from __future__ import annotations
 
@@ -15,6 +15,10 @@ from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+
+class Killed(BaseException):
+    """Simulates SIGKILL: unlike an OSError, no error handler catches it."""
 
 
 @pytest.fixture

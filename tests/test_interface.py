@@ -79,7 +79,7 @@ def keys_of(value, path):
         yield f"value {path} = {value}"
 
 
-class Recorder:
+class InterfaceRecorder:
     """Runs commands and HTTP requests against real nodes, and records the parts of their results that are stable."""
 
     def __init__(self, sandbox):
@@ -239,7 +239,7 @@ async def test_the_public_interface_matches_the_checked_in_list(home, monkeypatc
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):  # `doctor` has a check for each one that is set
         monkeypatch.delenv(name, raising=False)
     sandbox = Sandbox(home)
-    recorder = Recorder(sandbox)
+    recorder = InterfaceRecorder(sandbox)
     async with sandbox.upstream.running():
         with sandbox.node(**recorder.env("b")):
             peer = json.loads((home / "b" / "node.json").read_text())["peer"]

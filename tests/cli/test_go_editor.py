@@ -32,7 +32,7 @@ OFFICE = PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example")
 LAB = PrivateSwarm("lab", b"\1" * 32, patterns=Patterns("lab.example"))
 
 
-class Go:
+class FakeGoEnvFile:
     """Go's env file, and its content after each edit. The edit with the number `fails_at` fails."""
 
     def __init__(self, home: Path) -> None:
@@ -59,8 +59,8 @@ class Go:
 
 
 @pytest.fixture
-def go(home: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> Go:
-    found, run_go = Go(home), editor.run_go
+def go(home: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> FakeGoEnvFile:
+    found, run_go = FakeGoEnvFile(home), editor.run_go
 
     def recording(program: Path, arguments: Sequence[str], environ: dict[str, str]) -> str:
         is_edit = arguments[1] in ("-w", "-u")
@@ -78,7 +78,7 @@ def go(home: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> Go:
     return found
 
 
-def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(go: Go) -> None:
+def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(go: FakeGoEnvFile) -> None:
     go.join_as_init_does(OFFICE, LAB)
     go.run("swarm", "leave", "office")
     assert (go.values["GONOPROXY"], PROXY in go.values["GOPROXY"]) == ("p2pmods", False)
@@ -90,7 +90,7 @@ def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(g
     assert go.values == {"GOPROXY": PROXY}
 
 
-def test_the_service_follows_each_change_of_strict_mode(go: Go, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_service_follows_each_change_of_strict_mode(go: FakeGoEnvFile, monkeypatch: pytest.MonkeyPatch) -> None:
     modes = list[bool]()
     for command in ("machine.setup", "teams.swarm"):
         follow = f"p2pmods.cli.commands.{command}.follow_strict_mode"
@@ -102,7 +102,7 @@ def test_the_service_follows_each_change_of_strict_mode(go: Go, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("reason", ["chosen later", "unrecorded", "own GONOPROXY"])
-def test_strict_mode_that_the_user_may_rely_on_stays(go: Go, reason: str) -> None:
+def test_strict_mode_that_the_user_may_rely_on_stays(go: FakeGoEnvFile, reason: str) -> None:
     go.join_as_init_does(OFFICE)
     record = go.data / "setup.json"
     if reason == "chosen later":
@@ -117,7 +117,7 @@ def test_strict_mode_that_the_user_may_rely_on_stays(go: Go, reason: str) -> Non
     assert go.values.get("GONOPROXY") != "p2pmods"
 
 
-def test_own_gonoproxy_gets_the_team_paths_before_a_fallback_is_added(go: Go) -> None:
+def test_own_gonoproxy_gets_the_team_paths_before_a_fallback_is_added(go: FakeGoEnvFile) -> None:
     go.file.write_text(f"GOPROXY={PROXY}\nGONOPROXY=mine.example\n")
     go.run("setup", "--strict")
     go.run("swarm", "join", format_invite(OFFICE))
@@ -127,7 +127,7 @@ def test_own_gonoproxy_gets_the_team_paths_before_a_fallback_is_added(go: Go) ->
 
 
 @pytest.mark.parametrize("fails_at", [1, 2])
-def test_a_failed_edit_undoes_the_earlier_ones(go: Go, fails_at: int) -> None:
+def test_a_failed_edit_undoes_the_earlier_ones(go: FakeGoEnvFile, fails_at: int) -> None:
     go.data.mkdir()
     write_joined_swarms(go.data, [OFFICE])
     go.fails_at = fails_at
@@ -135,7 +135,7 @@ def test_a_failed_edit_undoes_the_earlier_ones(go: Go, fails_at: int) -> None:
     assert (go.file.read_text(), list(go.data.glob("[gs][oe]*.json"))) == (f"GOPROXY={PROXY}\n", [])
 
 
-def test_a_new_team_does_not_inherit_the_paths_that_are_withheld_from_another(go: Go) -> None:
+def test_a_new_team_does_not_inherit_the_paths_that_are_withheld_from_another(go: FakeGoEnvFile) -> None:
     go.data.mkdir()
     write_joined_swarms(go.data, [OFFICE.with_patterns(OFFICE.patterns, is_shared=False)])
     go.run("setup", "--strict")
@@ -143,7 +143,7 @@ def test_a_new_team_does_not_inherit_the_paths_that_are_withheld_from_another(go
     assert not parse_invite(go.run("swarm", "create", "lab").splitlines()[-1]).all_patterns
 
 
-def test_print_lists_every_edit_in_order(go: Go) -> None:
+def test_print_lists_every_edit_in_order(go: FakeGoEnvFile) -> None:
     go.data.mkdir()
     write_joined_swarms(go.data, [OFFICE])
     lines = [line for line in go.run("setup", "--strict", "--print").splitlines() if "Command" in line]
@@ -155,7 +155,7 @@ def test_print_lists_every_edit_in_order(go: Go) -> None:
 
 
 @pytest.mark.parametrize("name", ["setup.json", "go-private.json", "swarms.json", "build-cache.json", "config.toml"])
-def test_uninstall_removes_the_node_despite_a_damaged_file(go: Go, name: str) -> None:
+def test_uninstall_removes_the_node_despite_a_damaged_file(go: FakeGoEnvFile, name: str) -> None:
     go.join_as_init_does(OFFICE)
     (go.data / name).write_bytes(b"\xff{")
     assert ("was damaged" in go.run("uninstall", "--yes")) == (name == "setup.json")
@@ -165,7 +165,7 @@ def test_uninstall_removes_the_node_despite_a_damaged_file(go: Go, name: str) ->
 
 @pytest.mark.parametrize("is_hidden", [False, True])
 def test_on_macos_private_modules_use_the_node_if_it_can_read_the_environment_of_go(
-    go: Go, monkeypatch: pytest.MonkeyPatch, is_hidden: bool
+    go: FakeGoEnvFile, monkeypatch: pytest.MonkeyPatch, is_hidden: bool
 ) -> None:
     if sys.platform == "darwin" and not environment_probe.can_read_go_environment(os.environ):
         pytest.skip("this `go` is a restricted binary")
@@ -177,14 +177,14 @@ def test_on_macos_private_modules_use_the_node_if_it_can_read_the_environment_of
     assert ("GONOPROXY" in go.values) != is_hidden
 
 
-def test_undo_removes_the_node_from_an_invalid_goproxy(go: Go) -> None:
+def test_undo_removes_the_node_from_an_invalid_goproxy(go: FakeGoEnvFile) -> None:
     go.join_as_init_does(OFFICE)
     go.file.write_text(f"{go.file.read_text()}GOPROXY={go.values['GOPROXY']}|ftp://proxy.example\n")
     go.run("setup", "--undo")
     assert (go.values["GOPROXY"], "GONOPROXY" in go.values) == ("ftp://proxy.example", False)
 
 
-def test_undo_works_while_go_env_rejects_another_setting(go: Go) -> None:
+def test_undo_works_while_go_env_rejects_another_setting(go: FakeGoEnvFile) -> None:
     go.join_as_init_does(OFFICE)
     go.file.write_text(f"{go.file.read_text()}GO111MODULE=maybe\n")
     go.run("setup", "--undo")
@@ -192,7 +192,7 @@ def test_undo_works_while_go_env_rejects_another_setting(go: Go) -> None:
 
 
 @pytest.mark.parametrize("name", ["setup.json", "go-private.json"])
-def test_undo_keeps_a_damaged_record_as_a_backup(go: Go, name: str) -> None:
+def test_undo_keeps_a_damaged_record_as_a_backup(go: FakeGoEnvFile, name: str) -> None:
     go.join_as_init_does(OFFICE)
     (go.data / name).write_text("{")
     go.run("setup", "--undo")
@@ -201,7 +201,7 @@ def test_undo_keeps_a_damaged_record_as_a_backup(go: Go, name: str) -> None:
     assert not go.data.exists()
 
 
-def test_leaving_with_a_damaged_list_of_teams_keeps_a_backup_and_all_private_patterns(go: Go) -> None:
+def test_leaving_with_a_damaged_list_of_teams_keeps_a_backup_and_all_private_patterns(go: FakeGoEnvFile) -> None:
     go.join_as_init_does(OFFICE, LAB)
     (file := go.data / "swarms.json").write_text(damaged := file.read_text()[:-1])
     before = go.values
@@ -216,7 +216,7 @@ def test_leaving_with_a_damaged_list_of_teams_keeps_a_backup_and_all_private_pat
 
 
 @pytest.mark.parametrize("line", ["swarm = lab", 'swarm = "lab"'])
-def test_leaving_keeps_the_patterns_of_a_team_that_a_broken_setting_may_name(go: Go, line: str) -> None:
+def test_leaving_keeps_the_patterns_of_a_team_that_a_broken_setting_may_name(go: FakeGoEnvFile, line: str) -> None:
     go.join_as_init_does(OFFICE, LAB)
     write_joined_swarms(go.data, [OFFICE])
     (go.data / "config.toml").write_text(line)
@@ -237,7 +237,7 @@ def test_leaving_keeps_the_patterns_of_a_team_that_a_broken_setting_may_name(go:
     ],
 )
 async def test_setup_reports_fallback_proxies_that_do_not_serve_the_checksum_database(
-    go: Go, home: Path, goproxy: str, gosumdb: str, flags: list[str], is_reported: bool
+    go: FakeGoEnvFile, home: Path, goproxy: str, gosumdb: str, flags: list[str], is_reported: bool
 ) -> None:
     sandbox = Sandbox(home)
     async with sandbox.upstream.running():
@@ -260,7 +260,7 @@ def open_editor(**variables: str) -> Iterator[str]:
         process.communicate(b"\n")
 
 
-def test_an_open_editor_is_named_when_strict_mode_begins_and_until_it_exits(go: Go) -> None:
+def test_an_open_editor_is_named_when_strict_mode_begins_and_until_it_exits(go: FakeGoEnvFile) -> None:
     go.data.mkdir()
     write_joined_swarms(go.data, [OFFICE])
     with open_editor(GOPROXY=PROXY) as name, open_editor(GOPROXY=PROXY, GOENV="off") as unrelated:
@@ -272,7 +272,7 @@ def test_an_open_editor_is_named_when_strict_mode_begins_and_until_it_exits(go: 
 
 
 @pytest.mark.parametrize("command", ["off", "setup", "setup --undo", "swarm leave office"])
-def test_an_open_editor_is_named_when_strict_mode_ends(go: Go, command: str) -> None:
+def test_an_open_editor_is_named_when_strict_mode_ends(go: FakeGoEnvFile, command: str) -> None:
     go.join_as_init_does(OFFICE)
     with open_editor(GOPROXY=go.values["GOPROXY"]) as name:
         assert "old GOPROXY" not in go.run("status", "--verbose")
@@ -294,20 +294,22 @@ def test_an_open_editor_is_named_when_strict_mode_ends(go: Go, command: str) -> 
     ],
 )
 def test_only_a_program_that_can_reach_another_proxy_is_reported(
-    go: Go, variables: dict[str, str], leaks: bool
+    go: FakeGoEnvFile, variables: dict[str, str], leaks: bool
 ) -> None:
     go.join_as_init_does(OFFICE)
     with open_editor(**variables) as name:
         assert (name in go.run("status", "--verbose")) == leaks
 
 
-def test_an_older_running_node_gets_a_url_without_the_mark(go: Go, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_older_running_node_gets_a_url_without_the_mark(
+    go: FakeGoEnvFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("p2pmods.cli.go.goproxy.find_node", lambda _: SimpleNamespace(get=lambda _: {"commands": []}))
     go.run("setup")
     assert go.values["GOPROXY"] == f"http://127.0.0.1:9|{PROXY}"
 
 
-def test_a_url_that_an_earlier_release_saved_stays(go: Go) -> None:
+def test_a_url_that_an_earlier_release_saved_stays(go: FakeGoEnvFile) -> None:
     go.run("setup")
     for file in (go.file, go.data / "setup.json"):
         file.write_text(file.read_text().replace("/with-fallback", ""))

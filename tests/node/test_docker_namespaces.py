@@ -47,7 +47,7 @@ os.execv(sys.executable, [sys.executable, *sys.argv[2:]])
 """
 
 
-class Machine:
+class DockerHost:
     """A host that runs a node, and the namespaces around it."""
 
     def __init__(self, cleanup, data):
@@ -96,7 +96,7 @@ class Machine:
 @pytest.fixture
 def machine(tmp_path):
     with ExitStack() as cleanup:
-        machine = Machine(cleanup, tmp_path / "data")
+        machine = DockerHost(cleanup, tmp_path / "data")
         machine.attach("lan", "eth0", None, "192.168.1.2/24", "192.168.1.1")
         machine.bridge("docker0", f"{DEFAULT}/16")
         machine.attach("container", "veth00000a1", "docker0", "172.17.0.2/16", DEFAULT)

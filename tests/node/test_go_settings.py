@@ -27,7 +27,7 @@ NODE, PUBLIC, CORP, DEFAULT = "http://127.0.0.1:3070", "https://a.example", "htt
 STRICT = f"{NODE}/{'0' * 32}"
 
 
-class Machine:
+class GoSettingsAndPrivacy:
     """Go's settings, and the privacy rules of a node that uses them."""
 
     def __init__(self, directory):
@@ -62,7 +62,7 @@ class Machine:
 
 @pytest.fixture
 def machine(tmp_path):
-    return Machine(tmp_path)
+    return GoSettingsAndPrivacy(tmp_path)
 
 
 @pytest.mark.parametrize("restart", [False, True])

@@ -14,6 +14,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind
+from tests.disks import Killed
 from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 from tests.store.test_store import audit, read
 
@@ -289,10 +290,6 @@ def test_nothing_is_evicted_while_the_modules_directory_is_unmounted(store: Stor
     store.modules.mkdir()
     assert store.evict(found, "") == 0
     assert store.indexed_copies(key("zip"))
-
-
-class Killed(BaseException):
-    """Simulates the process being killed."""
 
 
 @pytest.mark.parametrize("where", ["audit.evicted", "rows.delete", "update_file_proxy"])

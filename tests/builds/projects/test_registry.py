@@ -21,7 +21,7 @@ NEEDS = Needs((WIDGET,), (WIDGET,))
 PLAIN = BuildSettings()
 
 
-class Machine:
+class RegistryHome:
     def __init__(self, home):
         self.home, self.now = home, 1_800_000_000.0
         self.projects = self.restart()
@@ -39,7 +39,7 @@ class Machine:
 
 @pytest.fixture
 def machine(tmp_path):
-    return Machine(tmp_path)
+    return RegistryHome(tmp_path)
 
 
 def test_project_expires_thirty_days_after_its_last_use_unless_it_was_added(machine):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -19,6 +19,7 @@ from p2pmods.mesh.discovery.mdns import Hint
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
 from tests.mesh.samples import ANN, BOB, EVE, at, interface, node
+from tests.resolvers import FakeResolver
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -74,26 +75,11 @@ async def test_configured_peer_is_dialed(autojump_clock: trio.testing.MockClock)
     assert network.members == {BOB}
 
 
-class Resolver(trio.abc.HostnameResolver):
-    """A fake resolver that returns `addresses` for any name, or hangs if there are none."""
-
-    def __init__(self, *addresses: str) -> None:
-        self.addresses = addresses
-
-    async def getaddrinfo(self, host: object, *_: object, **__: object) -> list[Any]:
-        if not self.addresses:
-            await trio.sleep_forever()
-        return [(0, 0, 0, "", (ip, 0)) for ip in self.addresses]
-
-    async def getnameinfo(self, *_: object) -> tuple[str, str]:
-        raise NotImplementedError
-
-
 BY_NAME = AddressSources(peers=(at("bob.example.com:4000"),))
 
 
 async def test_host_name_is_tried_at_all_its_addresses(autojump_clock: trio.testing.MockClock) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver("10.0.0.9", "10.0.0.2"))
+    trio.socket.set_custom_hostname_resolver(FakeResolver("10.0.0.9", "10.0.0.2"))
     network = Network({BOB_ADDRESS: BOB}, unresponsive={at("10.0.0.9:4000")})
     await run_for(10, network.discovery(BY_NAME))
     assert network.members == {BOB}
@@ -102,7 +88,7 @@ async def test_host_name_is_tried_at_all_its_addresses(autojump_clock: trio.test
 async def test_all_nodes_dial_the_same_few_addresses_of_a_host_name(autojump_clock: trio.testing.MockClock) -> None:
     hosts, dialed = [f"10.0.1.{n}" for n in range(200)], []
     for answer in (hosts, hosts[::-1]):
-        trio.socket.set_custom_hostname_resolver(Resolver(*answer))
+        trio.socket.set_custom_hostname_resolver(FakeResolver(*answer, hangs=True))
         network = Network({})
         await run_for(60, network.discovery(BY_NAME))
         dialed.append({address for _, address in network.dialed})
@@ -111,7 +97,7 @@ async def test_all_nodes_dial_the_same_few_addresses_of_a_host_name(autojump_clo
 
 
 async def test_host_name_connects_every_node_that_it_comes_to_list(autojump_clock: trio.testing.MockClock) -> None:
-    resolver = Resolver()
+    resolver = FakeResolver(hangs=True)
     trio.socket.set_custom_hostname_resolver(resolver)
     network = Network({at("10.0.0.1:4000"): ANN, BOB_ADDRESS: BOB, at("10.0.0.3:4000"): EVE})
     discovery = network.discovery(BY_NAME)
@@ -131,7 +117,7 @@ async def test_host_name_connects_every_node_that_it_comes_to_list(autojump_cloc
 
 
 async def test_resolver_timeout_is_a_failure(autojump_clock: trio.testing.MockClock) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver())
+    trio.socket.set_custom_hostname_resolver(FakeResolver(hangs=True))
     discovery = Network({}).discovery(BY_NAME)
     await run_for(15, discovery)
     assert discovery.statistics().failures == 1
@@ -345,7 +331,7 @@ async def test_dns_is_queried_once_on_each_network(
 async def test_configured_peer_that_dialed_us_is_not_reported_as_unreachable(
     autojump_clock: trio.testing.MockClock, configured: Address, was_reached: bool
 ) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver(BOB_ADDRESS.host))
+    trio.socket.set_custom_hostname_resolver(FakeResolver(BOB_ADDRESS.host))
     network = Network({BOB_ADDRESS: BOB} if was_reached else {})
     discovery = network.discovery(AddressSources(peers=(configured,)))
     await run_for(1, discovery)

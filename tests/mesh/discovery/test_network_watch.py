@@ -32,7 +32,7 @@ class Events:
         self.writer.close()
 
 
-class Machine:
+class FakeClocksAndInterfaces:
     """A fake machine with two clocks and some interfaces."""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class Machine:
 
 
 def test_sleep_is_detected_once() -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     detector = machine.detector()
     machine.awake += 3600
     assert detector.slept() == 0
@@ -88,7 +88,7 @@ def test_sleep_is_detected_once() -> None:
 
 
 def test_clock_correction_is_not_a_sleep() -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     detector = machine.detector()
     machine.asleep += 4.9
     assert detector.slept() == 0
@@ -99,7 +99,7 @@ def test_clock_correction_is_not_a_sleep() -> None:
 
 
 async def test_wake_up_is_reported_within_a_second(autojump_clock: trio.testing.MockClock) -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
         await trio.sleep(10.5)
@@ -117,7 +117,7 @@ async def test_wake_up_is_reported_within_a_second(autojump_clock: trio.testing.
 async def test_interface_change_is_reported_once(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
         await trio.sleep(10.5)
@@ -131,7 +131,7 @@ async def test_interface_change_is_reported_once(
 
 
 async def test_unreadable_interfaces_count_as_unchanged(autojump_clock: trio.testing.MockClock) -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
         machine.interfaces = OSError(24, "Too many open files")
@@ -143,7 +143,7 @@ async def test_unreadable_interfaces_count_as_unchanged(autojump_clock: trio.tes
 
 
 async def test_failed_change_callback_is_repeated(autojump_clock: trio.testing.MockClock) -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
         await trio.sleep(9.5)
@@ -161,7 +161,7 @@ async def test_failed_change_callback_is_repeated(autojump_clock: trio.testing.M
 async def test_with_events_an_idle_machine_is_rarely_examined_and_a_change_is_still_prompt(
     autojump_clock: trio.testing.MockClock, error: OSError | None
 ) -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     machine.events = Events()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
@@ -178,7 +178,7 @@ async def test_with_events_an_idle_machine_is_rarely_examined_and_a_change_is_st
 
 
 async def test_without_events_a_stable_network_is_listed_less_often(autojump_clock: trio.testing.MockClock) -> None:
-    machine = Machine()
+    machine = FakeClocksAndInterfaces()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
         await trio.sleep(300.5)

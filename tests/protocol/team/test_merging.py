@@ -162,7 +162,7 @@ def check_ci_values(known, document, tickets):
 
 
 @dataclass
-class Machine:
+class DocumentOwner:
     key: object
     document: object
     knows: frozenset
@@ -188,7 +188,7 @@ class Team:
         terms = [Event("appoint", IDS[key], at=1) for key in KEYS[:3]]
         invite = Event("invite", term=terms[0])
         knows = frozenset([*terms, invite, *(Event("join", IDS[key], ticket=invite) for key in KEYS[:7])])
-        self.machines = [Machine(key, document, knows, frozenset([secret(0)])) for key in KEYS[:7]]
+        self.machines = [DocumentOwner(key, document, knows, frozenset([secret(0)])) for key in KEYS[:7]]
         self.tickets = {invite: ticket}
         self.backups = [replace(machine) for machine in self.machines]
         self.merges = {}
@@ -334,7 +334,7 @@ class Team:
                 self.update(
                     witness, self.editor(witness).admit(claim), Event("join", IDS[key], ticket=invite), invite
                 )
-            self.machines.append(machine := Machine(key, witness.document, witness.knows))
+            self.machines.append(machine := DocumentOwner(key, witness.document, witness.knows))
             self.describe(machine, "arrive")
             self.meet(machine, witness)
 

@@ -40,7 +40,7 @@ CLIENTS = 2  # Per node. Client 0 is the one whose GOPATH the node reads.
 
 
 @dataclass
-class Machine:
+class SumdbNode:
     """One node's data directory, upstream connection and users."""
 
     data: Path
@@ -62,11 +62,11 @@ class MeshHistory:
     modules: list[ModuleVersion]
     # In reality the steps are far apart in time.
     cluster: Cluster = field(default_factory=lambda: Cluster(limits=SumdbLimits(head_ttl=0)))
-    machines: dict[str, Machine] = field(default_factory=dict)
+    machines: dict[str, SumdbNode] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         for name in NAMES:
-            self.machines[name] = Machine(self.directory / name / "data", LogSource(self.log))
+            self.machines[name] = SumdbNode(self.directory / name / "data", LogSource(self.log))
 
     def pick(self, number: int) -> ModuleVersion:
         return self.modules[number % len(self.modules)]
@@ -181,7 +181,7 @@ class MeshHistory:
             machine.source.online = False
             await self.check(self.cluster.nodes[name], machine)
 
-    async def check(self, node: CachingSumdbClient, machine: Machine) -> None:
+    async def check(self, node: CachingSumdbClient, machine: SumdbNode) -> None:
         for module in machine.cached:
             assert node.cached_proof(module)
             for client in machine.clients:

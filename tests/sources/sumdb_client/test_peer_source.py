@@ -51,7 +51,7 @@ OTHER = ModuleVersion("example.com/filler", "v0.299.0")  # The record before TOM
 
 
 @dataclass
-class Pair:
+class ProviderAndRequester:
     """Two nodes with separate data directories. `provider` is online and has proved TOML; `requester` is offline."""
 
     cluster: Cluster
@@ -62,14 +62,14 @@ class Pair:
 
 
 @pytest.fixture
-async def pair(log: ForkableLog, tmp_path: Path) -> AsyncIterator[Pair]:
+async def pair(log: ForkableLog, tmp_path: Path) -> AsyncIterator[ProviderAndRequester]:
     cluster, offline = Cluster(), LogSource(log, online=False)
     async with (
         cluster.open("provider", tmp_path / "provider", LogSource(log)) as provider,
         cluster.open("requester", tmp_path / "requester", offline) as requester,
     ):
         await provider.prove(TOML)
-        yield Pair(cluster, provider, requester, offline, tmp_path / "requester")
+        yield ProviderAndRequester(cluster, provider, requester, offline, tmp_path / "requester")
 
 
 def assert_only_genuine_data(data: Path, log: ForkableLog) -> None:
@@ -88,14 +88,14 @@ def read_files(data: Path) -> dict[str, bytes]:
     return {str(path.relative_to(data)): path.read_bytes() for path in data.rglob("*") if path.is_file()}
 
 
-async def prove_online(pair: Pair, module: ModuleVersion) -> None:
+async def prove_online(pair: ProviderAndRequester, module: ModuleVersion) -> None:
     """Bring the requester online just long enough to prove `module`."""
     pair.offline.online = True
     await pair.requester.prove(module)
     pair.offline.online = False
 
 
-async def test_offline_node_gets_a_proof_from_a_peer(pair: Pair) -> None:
+async def test_offline_node_gets_a_proof_from_a_peer(pair: ProviderAndRequester) -> None:
     proof = await pair.requester.prove(TOML)
     assert (proof.zip_h1, proof.record_id, proof.tree) == (H1, 300, 601)
     assert not pair.offline.requests
@@ -105,12 +105,12 @@ async def test_offline_node_gets_a_proof_from_a_peer(pair: Pair) -> None:
     assert await file_client(pair.data, pair.offline.log).lookup(lookup_path(TOML))
 
 
-async def test_cold_node_needs_one_request(pair: Pair) -> None:
+async def test_cold_node_needs_one_request(pair: ProviderAndRequester) -> None:
     await pair.requester.prove(TOML)
     assert [type(request) for request in pair.cluster.requests] == [AskRecord]
 
 
-async def test_a_node_with_a_head_is_sent_only_the_tiles_that_it_may_lack(pair: Pair) -> None:
+async def test_a_node_with_a_head_is_sent_only_the_tiles_that_it_may_lack(pair: ProviderAndRequester) -> None:
     pair.offline.online = True
     await pair.requester.supported()
     pair.offline.online = False
@@ -123,7 +123,7 @@ async def test_a_node_with_a_head_is_sent_only_the_tiles_that_it_may_lack(pair: 
     assert [tile.tile.path for tile in reply.tiles] == ["8/0/001"]
 
 
-async def test_peers_are_not_asked_when_the_upstream_responds(pair: Pair) -> None:
+async def test_peers_are_not_asked_when_the_upstream_responds(pair: ProviderAndRequester) -> None:
     pair.offline.online = True
     await pair.requester.prove(TOML)
     assert not pair.cluster.requests
@@ -132,13 +132,15 @@ async def test_peers_are_not_asked_when_the_upstream_responds(pair: Pair) -> Non
     assert not pair.cluster.requests
 
 
-async def test_peers_are_asked_when_the_upstream_sends_garbage(pair: Pair) -> None:
+async def test_peers_are_asked_when_the_upstream_sends_garbage(pair: ProviderAndRequester) -> None:
     pair.offline.online = True
     pair.offline.log.replace("", b"<!doctype html>")
     assert (await pair.requester.prove(TOML)).zip_h1 == H1
 
 
-async def test_peers_are_not_asked_when_the_upstream_shows_a_fork(pair: Pair, log: ForkableLog) -> None:
+async def test_peers_are_not_asked_when_the_upstream_shows_a_fork(
+    pair: ProviderAndRequester, log: ForkableLog
+) -> None:
     await prove_online(pair, OTHER)
     pair.offline.log = log.fork(400)
     newest = pair.offline.log.grow(400)[-1]
@@ -149,7 +151,7 @@ async def test_peers_are_not_asked_when_the_upstream_shows_a_fork(pair: Pair, lo
     assert len(pair.cluster.alarms) == 1
 
 
-async def test_record_that_no_peer_has_fails_with_the_upstreams_error(pair: Pair) -> None:
+async def test_record_that_no_peer_has_fails_with_the_upstreams_error(pair: ProviderAndRequester) -> None:
     with pytest.raises(Unavailable, match=r"offline.*tried 1 peer"):
         await pair.requester.prove(OTHER)
     assert not pair.cluster.banned  # Not having a record is no reason for a ban.
@@ -170,7 +172,7 @@ async def test_private_path_is_neither_requested_from_nor_served_to_peers(log: F
         assert provider.reply(AskRecord(log.name, TOML.path, TOML.version, 0, 8)) == NotHeld()
 
 
-async def test_requests_for_another_database_are_not_answered(pair: Pair) -> None:
+async def test_requests_for_another_database_are_not_answered(pair: ProviderAndRequester) -> None:
     for request in (
         AskRecord("sum.example.com", TOML.path, TOML.version, 0, 8),
         AskTile("sum.example.com", 0, 1, 256),
@@ -179,7 +181,7 @@ async def test_requests_for_another_database_are_not_answered(pair: Pair) -> Non
         assert pair.provider.reply(request) == NotHeld()
 
 
-async def test_node_without_a_head_replies_not_held(pair: Pair) -> None:
+async def test_node_without_a_head_replies_not_held(pair: ProviderAndRequester) -> None:
     assert pair.requester.reply(AskHead(pair.requester.name, 0)) == NotHeld()
     assert NoSumdb().reply(AskHead(pair.requester.name, 0)) == NotHeld()
     assert await NoSumdb().check_peer_head(b"", "provider") == PeerHeadResult.LATER
@@ -187,7 +189,7 @@ async def test_node_without_a_head_replies_not_held(pair: Pair) -> None:
         await NoSumdb().receive(TOML, RecordBundle(0, b"", b"", ()), "provider")
 
 
-async def test_replies_make_no_upstream_requests(pair: Pair, log: ForkableLog) -> None:
+async def test_replies_make_no_upstream_requests(pair: ProviderAndRequester, log: ForkableLog) -> None:
     before = list(log.requests)
     pair.provider.reply(AskRecord(log.name, OTHER.path, OTHER.version, 601, 8))
     pair.provider.reply(AskTile(log.name, 0, 0, 256))
@@ -210,14 +212,14 @@ async def test_replies_make_no_upstream_requests(pair: Pair, log: ForkableLog) -
     ids=str,
 )
 async def test_tiles_are_served_at_every_cached_width(
-    pair: Pair, log: ForkableLog, tile: tuple[int, int, int], *, held: bool
+    pair: ProviderAndRequester, log: ForkableLog, tile: tuple[int, int, int], *, held: bool
 ) -> None:
     request = AskTile(log.name, *tile)
     expected = TileBytes(log.tile(request.tile)) if held else NotHeld()
     assert pair.provider.reply(request) == expected
 
 
-async def test_head_reply_includes_tiles_only_for_an_older_tree(pair: Pair, log: ForkableLog) -> None:
+async def test_head_reply_includes_tiles_only_for_an_older_tree(pair: ProviderAndRequester, log: ForkableLog) -> None:
     assert pair.provider.reply(AskHead(log.name, None)) == HeadBundle(log.head(), ())
     assert pair.provider.reply(AskHead(log.name, 1 << 62)) == HeadBundle(log.head(), ())
     bundle = pair.provider.reply(AskHead(log.name, 300))
@@ -225,13 +227,17 @@ async def test_head_reply_includes_tiles_only_for_an_older_tree(pair: Pair, log:
     assert {tile.tile.path for tile in bundle.tiles} == {"8/0/001", "8/0/002.p/89", "8/1/000.p/2"}
 
 
-async def test_tiles_in_a_record_bundle_are_cut_to_the_requesters_tree(pair: Pair, log: ForkableLog) -> None:
+async def test_tiles_in_a_record_bundle_are_cut_to_the_requesters_tree(
+    pair: ProviderAndRequester, log: ForkableLog
+) -> None:
     reply = pair.provider.reply(AskRecord(log.name, TOML.path, TOML.version, 400, 8))
     assert isinstance(reply, RecordBundle)
     assert [tile.tile.path for tile in reply.tiles] == ["8/0/001.p/144", "8/1/000.p/1"]
 
 
-async def test_record_inside_the_current_tree_does_not_advance_the_head(pair: Pair, log: ForkableLog) -> None:
+async def test_record_inside_the_current_tree_does_not_advance_the_head(
+    pair: ProviderAndRequester, log: ForkableLog
+) -> None:
     await prove_online(pair, OTHER)
     log.grow(300)
     newest = log.grow(1)[0]
@@ -239,7 +245,9 @@ async def test_record_inside_the_current_tree_does_not_advance_the_head(pair: Pa
     assert (await pair.requester.prove(TOML)).tree == 601
 
 
-async def test_nodes_that_exchanged_heads_online_can_advance_each_other_offline(pair: Pair, log: ForkableLog) -> None:
+async def test_nodes_that_exchanged_heads_online_can_advance_each_other_offline(
+    pair: ProviderAndRequester, log: ForkableLog
+) -> None:
     middle = log.grow(249)[-1]
     await prove_online(pair, middle)
     newest = log.grow(550)[-1]
@@ -275,12 +283,14 @@ async def test_go_commands_newer_head_is_verified_with_a_peers_tiles(log: Forkab
         assert requester.statistics().problem is None
 
 
-async def test_supported_succeeds_with_a_head_from_a_peer(pair: Pair) -> None:
+async def test_supported_succeeds_with_a_head_from_a_peer(pair: ProviderAndRequester) -> None:
     await pair.requester.supported()
     assert pair.requester.statistics().tree_size == 601
 
 
-async def test_damaged_tile_is_refetched_from_a_peer(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
+async def test_damaged_tile_is_refetched_from_a_peer(
+    pair: ProviderAndRequester, log: ForkableLog, tmp_path: Path
+) -> None:
     await pair.requester.prove(TOML)
     tile = pair.data / "modules" / "sumdb" / log.name / "tile" / "8" / "0" / "001"
     tile.write_bytes(b"\0" * 8192)
@@ -291,7 +301,7 @@ async def test_damaged_tile_is_refetched_from_a_peer(pair: Pair, log: ForkableLo
 
 
 async def test_tiles_that_do_not_fit_in_a_bundle_are_requested_individually(
-    pair: Pair, log: ForkableLog, monkeypatch: pytest.MonkeyPatch
+    pair: ProviderAndRequester, log: ForkableLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_replies, "MAX_MESSAGE", 9_000)
     assert len(encode(toml_bundle(pair))) <= 9_000
@@ -321,7 +331,7 @@ async def test_record_too_long_for_a_message_is_not_sent(log: ForkableLog, tmp_p
         assert provider.reply(AskRecord(log.name, long_record.path, long_record.version, 0, 8)) == NotHeld()
 
 
-async def test_path_too_long_for_a_message_is_not_requested(pair: Pair) -> None:
+async def test_path_too_long_for_a_message_is_not_requested(pair: ProviderAndRequester) -> None:
     long = ModuleVersion("example.com/" + "/".join(["x" * 200] * 30), "v1.0.0")
     with pytest.raises(Unavailable):
         await pair.requester.prove(long)
@@ -332,13 +342,13 @@ async def test_path_too_long_for_a_message_is_not_requested(pair: Pair) -> None:
 # Bundles that arrive along with a file.
 
 
-def toml_bundle(pair: Pair, size: int = 0) -> RecordBundle:
+def toml_bundle(pair: ProviderAndRequester, size: int = 0) -> RecordBundle:
     reply = pair.provider.reply(AskRecord(pair.provider.name, TOML.path, TOML.version, size, 8))
     assert isinstance(reply, RecordBundle)
     return reply
 
 
-async def test_bundle_received_with_a_file_is_verified_and_stored(pair: Pair) -> None:
+async def test_bundle_received_with_a_file_is_verified_and_stored(pair: ProviderAndRequester) -> None:
     proof = await pair.requester.receive(TOML, toml_bundle(pair), "provider")
     expected = expected_hash_for(FileKey(TOML, FileKind.ZIP), proof)
     assert expected is not None
@@ -350,13 +360,13 @@ async def test_bundle_received_with_a_file_is_verified_and_stored(pair: Pair) ->
     assert await go_client(pair.requester, pair.offline.log.verifier_key).lookup(lookup_path(TOML))
 
 
-async def test_tiles_missing_from_a_bundle_are_requested_from_the_same_peer(pair: Pair) -> None:
+async def test_tiles_missing_from_a_bundle_are_requested_from_the_same_peer(pair: ProviderAndRequester) -> None:
     bundle = evolve(toml_bundle(pair), tiles=())
     assert (await pair.requester.receive(TOML, bundle, "provider")).zip_h1 == H1
     assert {type(request) for request in pair.cluster.requests} == {AskTile}
 
 
-async def test_bundle_for_a_cached_record_is_ignored(pair: Pair) -> None:
+async def test_bundle_for_a_cached_record_is_ignored(pair: ProviderAndRequester) -> None:
     await pair.requester.prove(TOML)
     bundle = RecordBundle(0, b"nonsense", b"", ())
     assert (await pair.requester.receive(TOML, bundle, "provider")).zip_h1 == H1
@@ -459,7 +469,9 @@ EDGES = ("a forged edge at level 0", "a forged tile at level 1")
 
 @pytest.mark.parametrize("head_held", [False, True])
 @pytest.mark.parametrize("attack", ATTACKS)
-async def test_malicious_peer_is_banned_and_leaves_no_trace(pair: Pair, attack: str, *, head_held: bool) -> None:
+async def test_malicious_peer_is_banned_and_leaves_no_trace(
+    pair: ProviderAndRequester, attack: str, *, head_held: bool
+) -> None:
     if head_held:
         pair.offline.online = True
         await pair.requester.supported()
@@ -495,7 +507,9 @@ async def test_malicious_peer_is_banned_and_leaves_no_trace(pair: Pair, attack: 
         ),
     ],
 )
-async def test_tampered_advance_leaves_the_old_head_in_place(pair: Pair, log: ForkableLog, tamper: Tamper) -> None:
+async def test_tampered_advance_leaves_the_old_head_in_place(
+    pair: ProviderAndRequester, log: ForkableLog, tamper: Tamper
+) -> None:
     await prove_online(pair, OTHER)
     before = read_files(pair.data)
     newest = log.grow(300)[-1]
@@ -511,14 +525,14 @@ async def test_tampered_advance_leaves_the_old_head_in_place(pair: Pair, log: Fo
     assert (await pair.requester.prove(newest)).tree == 901
 
 
-async def test_tile_of_the_wrong_width_is_reported_as_such(pair: Pair) -> None:
+async def test_tile_of_the_wrong_width_is_reported_as_such(pair: ProviderAndRequester) -> None:
     pair.cluster.tampering["provider"] = ATTACKS["tiles that are too wide"]
     with pytest.raises(Unavailable):
         await pair.requester.prove(TOML)
     assert "bytes for tile/8/" in pair.cluster.banned[0].reason
 
 
-async def test_tile_that_is_too_narrow_in_a_bundle_is_requested_again(pair: Pair) -> None:
+async def test_tile_that_is_too_narrow_in_a_bundle_is_requested_again(pair: ProviderAndRequester) -> None:
     def cut(bundle: RecordBundle) -> RecordBundle:
         return evolve(bundle, tiles=tuple(evolve(tile, hashes=tile.hashes[:32]) for tile in bundle.tiles))
 
@@ -544,7 +558,9 @@ def test_only_the_upper_levels_of_a_large_log_are_checked_for_completeness() -> 
     assert complete_log.tile_reads == 1
 
 
-async def test_next_peer_is_tried_after_a_malicious_one(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
+async def test_next_peer_is_tried_after_a_malicious_one(
+    pair: ProviderAndRequester, log: ForkableLog, tmp_path: Path
+) -> None:
     pair.cluster.tampering["provider"] = ATTACKS["a forged tile at level 0"]
     async with pair.cluster.open("honest", tmp_path / "honest", LogSource(log)) as honest:
         await honest.prove(TOML)
@@ -553,7 +569,7 @@ async def test_next_peer_is_tried_after_a_malicious_one(pair: Pair, log: Forkabl
 
 
 async def test_honest_peer_is_not_blamed_for_a_concurrent_malicious_one(
-    pair: Pair, log: ForkableLog, tmp_path: Path
+    pair: ProviderAndRequester, log: ForkableLog, tmp_path: Path
 ) -> None:
     pair.cluster.tampering["provider"] = ATTACKS["a forged tile at level 0"]
     bundle = evolve(toml_bundle(pair), tiles=())
@@ -574,7 +590,7 @@ async def test_honest_peer_is_not_blamed_for_a_concurrent_malicious_one(
     assert outcomes == {"provider": "provider", "honest": H1}
 
 
-async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
+async def test_only_a_few_peers_are_asked_for_one_record(pair: ProviderAndRequester) -> None:
     pair.cluster.nodes.update({f"unknown{number}": pair.provider for number in range(10)})
     pair.cluster.tampering.update({f"unknown{number}": ATTACKS["an empty record"] for number in range(10)})
     pair.cluster.tampering["provider"] = ATTACKS["an empty record"]
@@ -583,7 +599,7 @@ async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
     assert len(pair.cluster.requests) == LIMITS.max_peers
 
 
-async def test_peer_that_disappears_is_a_peer_error(pair: Pair) -> None:
+async def test_peer_that_disappears_is_a_peer_error(pair: ProviderAndRequester) -> None:
     unknown = RecordBundle(300, b"", b"", ())
     with pytest.raises(PeerError, match="unknown"):
         await pair.requester.receive(TOML, unknown, "unknown")
@@ -595,7 +611,9 @@ async def test_peer_that_disappears_is_a_peer_error(pair: Pair) -> None:
 @pytest.mark.parametrize(
     "attack", ["a forged hash in the record", "a forged tile at level 0", "another tree", "no note"]
 )
-async def test_bundle_that_fails_verification_is_a_peer_error(pair: Pair, log: ForkableLog, attack: str) -> None:
+async def test_bundle_that_fails_verification_is_a_peer_error(
+    pair: ProviderAndRequester, log: ForkableLog, attack: str
+) -> None:
     request = AskRecord(log.name, TOML.path, TOML.version, 0, 8)
     bundle = ATTACKS[attack](request, pair.provider.reply(request))
     assert isinstance(bundle, RecordBundle)
@@ -641,14 +659,16 @@ async def test_unresponsive_peer_times_out_and_is_banned(
         assert [error.node_id for error in unresponsive.banned] == ["silent"]
 
 
-async def test_signatures_that_a_peer_adds_to_a_note_are_not_kept(pair: Pair, log: ForkableLog) -> None:
+async def test_signatures_that_a_peer_adds_to_a_note_are_not_kept(
+    pair: ProviderAndRequester, log: ForkableLog
+) -> None:
     added = "— padding " + "QUFB" * 2500 + "\n"
     pair.cluster.tampering["provider"] = in_bundles(lambda b: evolve(b, note=b.note + added.encode()))
     await pair.requester.prove(TOML)
     assert await pair.requester.latest() == log.head()
 
 
-async def test_peers_older_head_does_not_move_the_head_back(pair: Pair, log: ForkableLog) -> None:
+async def test_peers_older_head_does_not_move_the_head_back(pair: ProviderAndRequester, log: ForkableLog) -> None:
     await prove_online(pair, OTHER)
     pair.cluster.tampering["provider"] = in_bundles(lambda b: evolve(b, note=log.head(301)))
     assert (await pair.requester.prove(TOML)).tree == 601
@@ -656,7 +676,7 @@ async def test_peers_older_head_does_not_move_the_head_back(pair: Pair, log: For
 
 
 async def test_peer_on_a_fork_freezes_the_database_and_both_notes_are_saved(
-    pair: Pair, log: ForkableLog, tmp_path: Path
+    pair: ProviderAndRequester, log: ForkableLog, tmp_path: Path
 ) -> None:
     await prove_online(pair, OTHER)
     source = LogSource(log.fork(400))

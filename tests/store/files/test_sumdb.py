@@ -19,6 +19,7 @@ from p2pmods.go.sumdb.tlog import open_head
 from p2pmods.store.files import sumdb
 from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
 from p2pmods.testing.sumdb import ForkableLog
+from tests.disks import Killed
 from tests.sources.sumdb_client.world import LogSource, file_client, go_client, open_node
 
 if TYPE_CHECKING:
@@ -29,10 +30,6 @@ LOG.grow(700)
 VERIFIER = parse_verifier(LOG.verifier_key)
 OLD = ModuleVersion("example.com/filler", "v0.3.0")
 NEW = ModuleVersion("example.com/filler", "v0.699.0")
-
-
-class Killed(BaseException):
-    """Simulates SIGKILL: unlike an OSError, no error handler catches it."""
 
 
 def fail_after(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseException) -> list[str]:

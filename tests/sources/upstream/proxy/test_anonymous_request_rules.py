@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import socket
 import ssl
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -25,6 +24,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from tests.polling import wait_until
+from tests.resolvers import FakeResolver
 from tests.sources.upstream.world import MOD, QUICK, accept_any, upstream
 
 if TYPE_CHECKING:
@@ -231,22 +231,6 @@ async def test_redirect_to_an_internal_host_is_not_followed_for_public_peers(
         client.close()
 
 
-class Resolver(trio.abc.HostnameResolver):
-    """A fake resolver that returns the same addresses for every name."""
-
-    def __init__(self, *addresses: str) -> None:
-        self.addresses = addresses
-
-    async def getaddrinfo(self, host: Any, port: Any, *_: Any, **__: Any) -> Any:
-        await trio.lowlevel.checkpoint()
-        if not self.addresses:
-            raise socket.gaierror(socket.EAI_NONAME, "unknown")
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, 0)) for address in self.addresses]
-
-    async def getnameinfo(self, *_: Any) -> Any:
-        raise NotImplementedError
-
-
 @pytest.mark.parametrize(
     ("host", "addresses", "expected"),
     [
@@ -262,7 +246,7 @@ class Resolver(trio.abc.HostnameResolver):
     ],
 )
 async def test_internal_host_detection(host: str, addresses: list[str], expected: bool) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver(*addresses))
+    trio.socket.set_custom_hostname_resolver(FakeResolver(*addresses))
     assert (
         await ConnectionPool({}, QUICK.idle_timeout).is_internal(parse_request_url(f"https://{host}", "", {}))
         is expected
@@ -270,7 +254,7 @@ async def test_internal_host_detection(host: str, addresses: list[str], expected
 
 
 async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: FakeUpstream) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver())
+    trio.socket.set_custom_hostname_resolver(FakeResolver())
     client = client_with({"HTTP_PROXY": fake.url}, public_peers=lambda: True)
     assert await is_refused_for_peers(upstream("http://mirror.invalid", client))
     assert fake.log == []
