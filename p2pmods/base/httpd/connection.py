@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
+from p2pmods.base.httpd.fast_path import FastPath, is_plain
 from p2pmods.base.httpd.message import CONTINUE, FileBody, HttpExchange, Request, closing_response
 from p2pmods.base.httpd.parser import RECEIVE_SIZE, Refusal, RequestParser
 from p2pmods.base.httpd.response_writer import send_all, send_response
@@ -46,7 +47,9 @@ class Connection:
         self._is_evicted = False
         self._context = context
         self._sock = sock
-        self._parser = RequestParser(context.limits, context.body_limit, client, _socket_endpoints(sock))
+        endpoints = _socket_endpoints(sock)
+        self._parser = RequestParser(context.limits, context.body_limit, client, endpoints)
+        self._fast_path = FastPath(context.fast_handler, context.limits.max_target_size, client, endpoints)
         self._stage: object = None  # the stage of reading that the deadline was set for
         # The cancel scope and start time of the handler, while one is running.
         self._running_handler: tuple[trio.CancelScope, float] | None = None
@@ -160,7 +163,10 @@ class Connection:
             data = await self._receive()
             if not data:
                 return
-            await self._parse_and_serve(data)
+            if parser.idle:
+                data = await self._serve_fast_path(data)
+            if data and not self._is_closing:
+                await self._parse_and_serve(data)
         if parser.refusal:
             await self._send(self._refusal_response(parser.refusal))
 
@@ -205,13 +211,32 @@ class Connection:
         finally:
             self._is_receiving = False
 
+    async def _serve_fast_path(self, data: bytes) -> bytes:
+        """Respond to the leading requests that need no parsing, and return the rest of `data`."""
+        while not self._is_closing:
+            responses, request, data = self._fast_path.consume(data)
+            if not responses and request is None:
+                break
+            self._stage = None
+            if responses:
+                self._context.prerendered += len(responses)
+                await self._send(responses[0] if len(responses) == 1 else b"".join(responses))
+            if request is not None:
+                await self._handle(request)
+                if data:
+                    await trio.lowlevel.checkpoint()
+        return data
+
     async def _parse_and_serve(self, data: bytes) -> None:
         parser = self._parser
         self._context.progress_at = self._context.clock
         parser.feed(data)
         requests = parser.take_requests()
         for request in requests:
-            prerendered = self._context.prerendered_response(request)
+            plain = is_plain(request) and self._context.is_admitted(request)
+            if plain and len(requests) == 1 and parser.idle:
+                self._fast_path.cache_headers(data, request.headers)
+            prerendered = self._context.prerendered_response(request) if plain else None
             if prerendered is None:
                 await self._handle(request)
             else:

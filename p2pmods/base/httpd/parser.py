@@ -74,6 +74,11 @@ _SINGLETON_HEADERS = frozenset(
 )
 
 
+def is_valid_target(target: bytes) -> bool:
+    """Return whether `target` is a valid request target in origin form: a path with an optional query."""
+    return _TARGET.match(target) is not None
+
+
 @dataclass(frozen=True, slots=True)
 class Refusal:
     """The error response that a client gets before the server stops reading from it."""
@@ -256,7 +261,7 @@ class RequestParser:
             return Refusal(405, "this is not a forward proxy\nhint: set its URL in GOPROXY, not in HTTP_PROXY")
         if len(self._target) > self._limits.max_target_size:
             return Refusal(414, "request target too long")
-        if not _TARGET.match(self._target):
+        if not is_valid_target(self._target):
             return Refusal(400, "malformed request target")
         if self._version == "1.1" and not self._headers.get("host"):
             return Refusal(400, "missing Host header")

@@ -14,7 +14,7 @@ import trio
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.httpd.connection import Connection, peek_head, reject_connection
 from p2pmods.base.httpd.listening import accept_from
-from p2pmods.base.httpd.server_context import Admit, FastHandler, Handler, OnError, ServerContext
+from p2pmods.base.httpd.server_context import Admit, Handler, OnError, ServerContext
 from p2pmods.base.httpd.tls import TlsAcceptor
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.base.httpd.fast_path import FastHandler
     from p2pmods.base.httpd.message import HttpExchange, Request
     from p2pmods.base.httpd.parser import BodyLimit, ServerLimits
 
@@ -60,10 +61,11 @@ class Server:
 
     The optional hooks are:
 
-    - `admit` can refuse a request based on its headers alone.
+    - `admit` can refuse a request based on its headers alone. For pre-rendered responses, it is called only once per
+      connection and set of headers.
     - `is_exempt` selects the requests that go to `handler` even though `admit` refuses them.
-    - `fast` is the *fast path*. It is tried before `handler` for plain GET requests, returns a pre-rendered response
-      or None, and must not block.
+    - `fast` is the fast path's handler (see `fast_path.py`). It is tried before `handler` for plain GET requests,
+      returns a pre-rendered response or None, and must not block.
     - `body_limit` returns, for a method, path and headers, the maximum body size (by default, zero), an Upload to
       stream the body to, or a Refusal.
     - `on_error` receives the exceptions of handlers (the client gets a 500) and of connections.

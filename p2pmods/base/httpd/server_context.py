@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.base.httpd.message import Headers, HttpExchange, Request, Response, text
-from p2pmods.base.httpd.socket_table import SocketEndpoints
 
 if TYPE_CHECKING:
+    from p2pmods.base.httpd.fast_path import FastHandler
     from p2pmods.base.httpd.parser import BodyLimit, ServerLimits
     from p2pmods.base.httpd.tls import TlsAcceptor
 
@@ -18,23 +18,6 @@ if TYPE_CHECKING:
 Handler = Callable[[Request], Awaitable[Response]]
 Admit = Callable[[Headers], Response | None]  # returns a refusal based on the headers alone, or None
 OnError = Callable[[Request | None, BaseException], None]
-# Takes a raw request target and its headers, and returns a complete keep-alive response (see `prerender`) or None.
-FastHandler = Callable[[bytes, Headers, SocketEndpoints | None], bytes | None]
-
-# Headers that can change the response or the framing of the request. The last two are sent by browsers, and the
-# handler must check them.
-_NOT_PLAIN = frozenset(
-    {
-        "range",
-        "if-none-match",
-        "upgrade",
-        "expect",
-        "content-length",
-        "transfer-encoding",
-        "origin",
-        "sec-fetch-site",
-    }
-)
 
 
 class ServerContext:
@@ -57,6 +40,7 @@ class ServerContext:
         self.tls = tls
         self._is_exempt = is_exempt
         self.limits = limits
+        self.fast_handler = fast_handler
         self.body_limit = body_limit
         self.stopping = False
         self.clock = 0.0  # trio's time, updated once per `check_interval`, which is precise enough for deadlines
@@ -64,15 +48,16 @@ class ServerContext:
         self.surplus_connections = 0  # connections beyond the limit that are waiting to be rejected
         self.handled = self.prerendered = self.errors = 0  # see `ServerStatistics`
         self._handler = handler
-        self._fast_handler = fast_handler
         self._admit = admit
         self._on_error = on_error
 
+    def is_admitted(self, request: Request) -> bool:
+        return self._admit(request.headers) is None
+
     def prerendered_response(self, request: Request) -> bytes | None:
-        """Return the pre-rendered response to a plain, admitted request, or None if it must go to `respond`."""
-        if self._fast_handler is None or not _is_plain(request) or self._admit(request.headers) is not None:
-            return None
-        response = self._fast_handler(request.target.encode("ascii"), request.headers, request.endpoints)
+        """Return the pre-rendered response to a plain, admitted GET request, or None if there is none."""
+        fast = self.fast_handler
+        response = fast(request.target.encode("ascii"), request.headers, request.endpoints) if fast else None
         self.prerendered += response is not None
         return response
 
@@ -92,10 +77,3 @@ class ServerContext:
     def report_error(self, error: BaseException, request: Request | None = None) -> None:
         self.errors += 1
         self._on_error(request, error)
-
-
-def _is_plain(request: Request) -> bool:
-    """Return whether `request` is a keep-alive HTTP/1.1 GET with no header that could change the response."""
-    return (
-        request.method == "GET" and request.http11 and request.keep_alive and _NOT_PLAIN.isdisjoint(request.headers)
-    )

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from p2pmods.base.httpd.fast_path import FastHandler
     from p2pmods.base.httpd.message import Headers
-    from p2pmods.base.httpd.server_context import FastHandler
     from p2pmods.base.httpd.socket_table import SocketEndpoints
     from p2pmods.base.reports.access_log import AccessLogEntry
 

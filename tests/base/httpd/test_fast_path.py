@@ -1,4 +1,4 @@
-"""The fast path sends pre-rendered responses, without any visible difference."""
+"""The fast path skips parsing a repeated header block, without any visible difference."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.base.httpd.browser_guard import allowed_hosts, is_host_allowed
+from p2pmods.base.httpd.fast_path import FastHandler, FastPath
 from p2pmods.base.httpd.message import Request, Response, prerender, text
-from p2pmods.base.httpd.parser import ServerLimits
+from p2pmods.base.httpd.parser import RequestParser, ServerLimits
 from tests.base.httpd.world import HOST, serving
 
 KNOWN = {b"/a": prerender(text(200, "A")), b"/b": prerender(text(200, "B"))}
@@ -72,7 +73,45 @@ def test_responses_are_identical_with_and_without_the_fast_path(writes: list[byt
     trio.run(both)
 
 
+def learned(data: bytes, fast: FastHandler = fast_handler) -> FastPath:
+    fast_path = FastPath(fast, 1000, "")
+    fast_path.cache_headers(data, {"host": "localhost"})
+    return fast_path
+
+
 GET = b"GET /%s HTTP/1.1\r\n" + HOST + b"\r\n"
+
+
+def test_pipelined_responses_are_batched_and_the_rest_is_returned() -> None:
+    responses, request, rest = learned(GET % b"a").consume(GET % b"a" + GET % b"b" + GET % b"c" + GET % b"a")
+    assert responses == [KNOWN[b"/a"], KNOWN[b"/b"]]
+    assert request is not None
+    assert (request.path, request.headers) == ("/c", {"host": "localhost"})
+    assert rest == GET % b"a"
+
+
+@pytest.mark.parametrize("fields", [b"Host: localhos\r\n\r\n", b"Host: evil\r\n\r\n", b"Host: localhost\r\n", b""])
+def test_other_headers_are_left_to_the_parser(fields: bytes) -> None:
+    data = b"GET /a HTTP/1.1\r\n" + fields
+    assert learned(GET % b"a").consume(data) == ([], None, data)
+
+
+@given(st.one_of(st.binary(max_size=30), st.text(st.characters(max_codepoint=127), max_size=10).map(str.encode)))
+def test_target_is_parsed_like_the_parser_or_left_to_it(end: bytes) -> None:
+    data = GET % end
+    _, request, rest = learned(GET % b"c", lambda *_: None).consume(data)
+    assert rest == (b"" if request else data)
+    if request:
+        parser = RequestParser(ServerLimits(), lambda _m, _p, _h: 0)
+        parser.feed(data)
+        (parsed,) = parser.take_requests()
+        assert request == parsed
+
+
+def test_pipelined_responses_are_bounded() -> None:
+    large = bytes(200 << 10)
+    responses, request, rest = learned(GET % b"a", lambda *_: large).consume(GET % b"a" * 10)
+    assert (len(responses), request, rest) == (2, None, GET % b"a" * 8)
 
 
 async def test_repeated_pair_of_pipelined_requests_gets_two_responses() -> None:
