@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import shutil
@@ -220,5 +221,6 @@ hypothesis.settings.register_profile("explore", derandomize=False, deadline=None
 hypothesis.settings.register_profile("default", derandomize=True, deadline=None, database=None)
 hypothesis.settings.load_profile("default")
 _ensure_go_on_path()
+gc.set_threshold(10_000)  # The simulations create millions of short-lived objects.
 # A shell starts background jobs with SIGINT ignored. The programs that tests interrupt would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
