@@ -206,7 +206,9 @@ async def test_copy_queue_survives_a_restart(world: World, cluster: Cluster) -> 
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
     await cluster.stop(seed)
-    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try_delay=0.0)))
+    world.limits = replace(
+        world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try_delay=0.0, first_retry_delay=0.3))
+    )
     seed = await cluster.start("seed", ann, seed=True)
     await wait_copied(seed, WIDGET)
     await cluster.stop(seed)

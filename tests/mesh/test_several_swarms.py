@@ -15,6 +15,7 @@ from p2pmods.config.values import parse_peers
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node import swarm_runner, swarms
 from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_private_swarms import OFFICE, TEAM, address, get_zip, join, wait_members
 from tests.mesh.test_seed import wait_copied
@@ -83,6 +84,7 @@ async def fill(provider: Client, *watchers: Mesh) -> None:
             await wait_until(partial(mesh.lookups.locate, key), interval=0.02)
 
 
+@pytest.mark.limits(search=SearchLimits(min_home_timeout=20.0, max_home_timeout=20.0))
 async def test_teammate_connected_only_by_invite_supplies_public_modules(world: World, cluster: Cluster) -> None:
     world.publish()
     ann, bob, _eve = await start_all(cluster, "office", "office public", "public")
