@@ -119,20 +119,22 @@ async def test_sumdb_alarm_cannot_be_cleared_while_the_database_is_frozen(world:
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "body"),
+    ("method", "path", "body", "message"),
     [
-        ("GET", "alarms?id=0123abcd", None),
-        ("GET", "alarms?id=", None),
-        ("POST", "clear", {"alarms": ["0123abcd"]}),
-        ("POST", "clear", {"alarms": [["x"]]}),
-        ("POST", "clear", {"alarms": "0123abcd"}),
-        ("POST", "clear", {}),
+        ("GET", "alarms?id=0123abcd", None, "ID"),
+        ("GET", "alarms?id=", None, "ID"),
+        ("POST", "clear", {"alarms": ["0123abcd"]}, "ID"),
+        ("POST", "clear", {"alarms": [["x"]]}, "ID"),
+        ("POST", "clear", {"alarms": "0123abcd"}, '"alarms" must be a list'),
+        ("POST", "clear", {}, '"alarms" must be a list'),
     ],
 )
-async def test_unknown_or_malformed_alarm_id_is_rejected(world: World, method: str, path: str, body: Any) -> None:
+async def test_unknown_or_malformed_alarm_id_is_rejected(
+    world: World, method: str, path: str, body: Any, message: str
+) -> None:
     async with world.node() as node:
         response = await node.http.request(
             method, f"/-/api/v1/{path}", json=body, headers={"Authorization": f"Bearer {node.secret}"}
         )
         assert response.status_code == 400
-        assert "ID" in response.text or '"alarms" must be a list' in response.text
+        assert message in response.text
