@@ -103,7 +103,7 @@ class VersionControl:
         extra_env: Mapping[str, str] | None = None,
         settings: Callable[[Mapping[str, str]], Mapping[str, str]] = read_go_settings,
         host_checker: HostChecker | None = None,
-        node_url: Callable[[], str] = str,
+        node_url: Callable[[], str] = lambda: "",
     ) -> None:
         """`go` is the node's own `go` command, or None if there is none.
 
