@@ -16,18 +16,25 @@ its name. It counts as public, until the next restart, only once it is requested
 private. If the client's own patterns are unknown, its request lifts only patterns such as `*`, which would otherwise
 stop its public downloads. A later GONOPROXY that leaves a path out lets it reach the proxies again, but no one else.
 
+One command's patterns must not fail another. While the node serves a command whose patterns it knows, only those
+patterns and the node's own decide whether the request is forwarded, as `go` alone would send it. What the node does
+on its own initiative, namely asking peers and looking up checksums, still respects the other commands' patterns,
+except those such as `*`.
+
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
 
 from __future__ import annotations
 
 import threading
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 
+from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.go_upstream import GoUpstream
 from p2pmods.config.pattern_normalization import EMPTY_VALUES
@@ -35,10 +42,12 @@ from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, go_env_
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
     from p2pmods.base.problems import Problem
@@ -79,6 +88,17 @@ class Route(NamedTuple):
     upstream: Steps
     uses_proxies: bool
     problem: Problem | None = None
+
+
+class CommandRequest(NamedTuple):
+    """A request for the module `path` by a command whose environment has `lists`.
+
+    `sharing_key` says where the path may be sent for this command. It is None if that is the same as for any client.
+    """
+
+    path: str
+    lists: Sequence[PrivateLists]
+    sharing_key: object = None
 
 
 class _Reading(NamedTuple):
@@ -135,19 +155,35 @@ class Privacy:
         self.sessions = sessions
         self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
+    def serving(self, path: str, client_lists: Sequence[PrivateLists] | None) -> AbstractContextManager[None]:
+        """Return a context in which the node serves a request for `path` by a command that has `client_lists`.
+
+        It changes the answers only for `path` and its prefixes, and not at all if the lists are unknown (None).
+        """
+        if client_lists is None:
+            return nullcontext()
+        request = CommandRequest(path, client_lists)
+        if any(lists.hides(path) for lists in self._remembered):
+            with _handling(request):
+                answers = self._answers(path)
+            if answers != self._answers(path):
+                request = CommandRequest(path, client_lists, answers)
+        return _handling(request)
+
     def counts_as_public(self, path: str) -> bool:
         """Return whether `path` is in none of the lists, so that it gets all the checks of a public module.
 
         A team's policy cannot change that without the user's consent.
         """
-        return not self._hides(self._client_lists_for(path), path)
+        own = _requester_lists(path)
+        return not self._hides(self._client_lists_for(path) if own is None else own, path)
 
     def may_tell_peers(self, path: str) -> bool:
         """Return whether `path` counts as public and no team's policy hides it, so that anyone may learn it.
 
         If not, the team that shares the path may still learn it; see `owner`.
         """
-        return self.counts_as_public(path) and not self.shared.is_proposed(path)
+        return not self._hides(self._client_lists_for(path), path) and not self.shared.is_proposed(path)
 
     def may_ask_proxy(self, path: str) -> bool:
         """Return whether `path` may be sent to the proxies in GOPROXY."""
@@ -157,13 +193,16 @@ class Privacy:
         """Return where to request `path`. Use no other upstream for the request, since the settings may change."""
         reading = self._current()
         steps, is_trusted = reading.upstream
-        if self._is_listed("no_proxy", path, reading):
+        commands = _requester_lists(path)
+        if self._is_listed("no_proxy", path, reading, only=commands):
             return Route(steps, uses_proxies=False)
-        # Work that a command has started can outlive it, so the last one that hid the path counts too.
-        last = [lists for lists in self._history if lists.hides(path) and path not in self._requested][-1:]
+        if commands is None:
+            # Work that a command has started can outlive it, so the last one that hid the path counts too.
+            last = [lists for lists in self._history if lists.hides(path) and path not in self._requested][-1:]
+            commands = (*self.sessions(), *last)
         if (not is_trusted and any(lists.hides(path) for lists in reading.lists)) or any(
             lists.hides(path) and not self._upstream.client_permits(lists.goproxy, reading.readings[0], steps)
-            for lists in (*self.sessions(), *last)
+            for lists in commands
         ):
             return Route(steps, uses_proxies=False, problem=self._upstream.distrust_problem())
         return Route(steps, uses_proxies=True)
@@ -173,8 +212,18 @@ class Privacy:
         return self._current().upstream.steps
 
     def may_ask_sumdb(self, path: str) -> bool:
-        """Return whether `path` may be sent to the checksum database."""
-        return not self._is_listed("no_sumdb", path)
+        """Return whether `path` may be sent to the checksum database. `go` looks up a toolchain in any case."""
+        return is_toolchain(path) or not self._is_listed("no_sumdb", path)
+
+    def may_forward_lookup(self, path: str) -> bool:
+        """Return whether a lookup that a local client has requested may be sent to the checksum database.
+
+        Even if the client's patterns are unknown, the request shows that it has no pattern such as `*`.
+        """
+        commands = _requester_lists(path)
+        if commands is None:
+            commands = [lists.narrowed() for lists in self.sessions()]
+        return is_toolchain(path) or not self._is_listed("no_sumdb", path, only=commands)
 
     def private_for_client(self, client_lists: Sequence[PrivateLists]) -> PathMatcher:
         """Return a matcher for the paths that are private for a client whose environment has `client_lists`.
@@ -260,12 +309,19 @@ class Privacy:
             "unlisted": "" if self._from_go else str(subtract_patterns(go_private, self._settings.private)),
         }
 
+    def _answers(self, path: str) -> tuple[bool, ...]:
+        questions = self.counts_as_public, self.may_tell_peers, self.may_ask_proxy, self.may_ask_sumdb
+        return tuple(question(path) for question in questions)
+
     def _hides(self, client_lists: Iterable[PrivateLists], path: str) -> bool:
         return self.shared.matches(path) or any(
             lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
         )
 
-    def _is_listed(self, key: str, path: str, reading: _Reading | None = None) -> bool:
+    def _is_listed(
+        self, key: str, path: str, reading: _Reading | None = None, *, only: Sequence[PrivateLists] | None = None
+    ) -> bool:
+        """Return whether `path` is in the list `key`. If `only` is given, no other command's lists count."""
         node_lists = (reading or self._current()).lists
         if any(getattr(lists, key).matches(path) for lists in node_lists):
             return True
@@ -273,6 +329,8 @@ class Privacy:
         verdict = row["set" if key in self._explicit_keys else key]
         if verdict is not None:
             return verdict
+        if only is not None:
+            return any(getattr(lists, key).matches(path) for lists in only)
         if not any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path)):
             return False
         return any(getattr(lists, key).matches(path) for lists in self.sessions()) or not self._is_released(key, path)
@@ -296,7 +354,10 @@ class Privacy:
         self._history = (*earlier, *latest)[-MAX_REMEMBERED_LISTS:]
 
     def _client_lists_for(self, path: str) -> Iterable[PrivateLists]:
-        return self.sessions() if path in self._requested else self._remembered
+        """Return the commands' lists that restrict what the node does with `path` on its own initiative."""
+        commands = self.sessions() if path in self._requested else self._remembered
+        own = _requester_lists(path)
+        return commands if own is None else (*own, *(lists.narrowed() for lists in commands))
 
     def _current_node_lists(self) -> tuple[PrivateLists, ...]:
         return self._current().lists if self._from_go else self._reading.lists
@@ -328,6 +389,18 @@ class _Matcher:
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
         self.matches = matches
+
+
+def _handling(request: CommandRequest) -> AbstractContextManager[None]:
+    return using_context(replace(current_context(), command=request))
+
+
+def _requester_lists(path: str) -> Sequence[PrivateLists] | None:
+    """Return the lists of the command that the calling task serves, if it requested `path` or a path below it."""
+    request = current_context().command
+    if isinstance(request, CommandRequest) and f"{request.path}/".startswith(f"{path}/"):
+        return request.lists
+    return None
 
 
 def read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:

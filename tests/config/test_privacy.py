@@ -9,6 +9,7 @@ import random
 
 import pytest
 
+from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.errors import UsageError
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
@@ -173,3 +174,56 @@ def test_command_reports_patterns_from_its_settings_and_environment(environ, tmp
     assert patterns(private="https://flag.example") == ["flag.example", "shell.example"]
     with pytest.raises(UsageError, match=r"corp.example or \*\.corp"):
         patterns(private="corp")
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_request_is_forwarded_as_go_would_send_it_whatever_other_commands_have_set(environ, seed):
+    rng = random.Random(seed)
+    privacy, running = make_privacy(environ), []
+    privacy.sessions = lambda: running
+    for _ in range(60):
+        values = ["", "", "none", "*", "git.corp.example", "other.example"]
+        settings = {name: rng.choice(values) for name in ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")}
+        listing = {name for name, value in settings.items() if (value or settings["GOPRIVATE"]) in values[3:5]}
+        own = lists_from_go_env(settings)
+        running[:] = [*rng.sample(running, rng.randint(0, len(running))), own]
+        privacy.remember([own])
+        privacy.record_request(PATH)
+        unrequested = visible_to(privacy, f"{PATH}2")
+        with privacy.serving(PATH, [own]):
+            assert privacy.may_ask_proxy(PATH) == ("GONOPROXY" not in listing)
+            assert privacy.may_forward_lookup(PATH) == ("GONOSUMDB" not in listing)
+            assert privacy.counts_as_public(PATH) == (not listing)
+            if listing or any("corp" in lists.private.text for lists in running):
+                assert not privacy.may_tell_peers(PATH)
+            if "GONOSUMDB" in listing or any("corp" in lists.no_sumdb.text for lists in running):
+                assert not privacy.may_ask_sumdb(PATH)
+            assert visible_to(privacy, f"{PATH}2") == unrequested
+
+
+def test_a_command_cannot_lift_the_patterns_of_the_node_or_a_team(environ):
+    member = make_privacy(environ)
+    member.shared = SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=CORP.private),))
+    for privacy in (member, make_privacy(environ, private="git.corp.example")):
+        with privacy.serving(PATH, []):
+            assert visible_to(privacy) == set()
+            assert not privacy.may_forward_lookup(PATH)
+
+
+def test_commands_share_a_download_only_if_it_may_use_the_same_sources(environ):
+    privacy = make_privacy(environ)
+    privacy.sessions = lambda: [CORP]
+    privacy.remember([CORP])
+
+    def key(path, lists):
+        with privacy.serving(path, lists):
+            return current_context().sharing_key(path)
+
+    assert key(PATH, []) != key(PATH, [CORP]) == key(PATH, None)
+    assert key("example.com/open", []) == key("example.com/open", [CORP]) == key("example.com/open", None)
+
+
+def test_a_toolchain_is_looked_up_despite_gonosumdb(environ):
+    privacy = make_privacy(environ | {"GONOSUMDB": "*"})
+    assert privacy.may_ask_sumdb("golang.org/toolchain")
+    assert privacy.may_forward_lookup("golang.org/toolchain")

@@ -118,3 +118,17 @@ async def test_module_is_not_advertised_while_its_path_is_private(tmp_path, envi
         for text, offered in (("", 1), (f"GOPRIVATE={WIDGET.path}\n", 0), ("", 1)):
             (tmp_path / "env").write_text(text)
             await wait_until(partial(has_offers, node, offered))
+
+
+@pytest.mark.parametrize("pattern", ["*", f"{WIDGET.path},{SECRET.path}"])
+async def test_patterns_of_a_running_command_do_not_fail_another(tmp_path, environ, pattern):
+    async with open_world(tmp_path) as world, world.node(environ=environ) as node:
+        world.publish()
+        world.publish(SECRET)
+        first = await node.control("POST", "sessions", {"private": [dict.fromkeys(LISTS, pattern)]})
+        second = await node.control("POST", "sessions", {})
+        files = [f"{WIDGET.path}/@v/{name}" for name in ("list", "v1.0.0.info", "v1.0.0.mod", "v1.0.0.zip")]
+        for path in (*files, f"sumdb/sum.example.org/lookup/{WIDGET}"):
+            assert (await node.get(f"/{second['token']}/{path}")).status_code == 200
+        await request_secret(node, f"/{first['token']}")
+        assert world.request_count("secret") == 0

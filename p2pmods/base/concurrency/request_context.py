@@ -33,6 +33,14 @@ class ClientEnv(Protocol):
         """Return whether this environment is used to download `path`, which the client must have marked private."""
 
 
+class CommandRequest(Protocol):
+    """The part of `config.privacy.CommandRequest` that this lower layer needs."""
+
+    @property
+    def sharing_key(self) -> object:
+        """A value that is equal for requests whose module paths may be sent to the same places."""
+
+
 class WaitingClients(Protocol):
     """The part of `waiters.Waiters` that this module needs. That module imports this one."""
 
@@ -52,6 +60,7 @@ class RequestContext:
     may_prompt: bool = True  # false if no command may be run for credentials, because it might ask the user
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
+    command: CommandRequest | None = None  # set if the private patterns of the requesting command are known
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
 
     def client_env_for(self, path: str) -> ClientEnv | None:
@@ -65,10 +74,12 @@ class RequestContext:
         An offline command must not cause a download, and a fail-fast caller gives up sooner than others, so each
         shares work only with its own kind. `path` is the module that the work downloads with the client's
         credentials, if any. A private module is not shared between clients, so that one client never gets another's
-        "access denied". The same goes for a client that may not use version control.
+        "access denied". The same goes for a client that may not use version control, and for a command whose
+        private patterns treat the module differently.
         """
         rights = None if path is None else (self.client_env_for(path), self.may_use_vcs)
-        return self.is_offline, self.fail_fast_timeout, self.may_prompt, rights
+        privacy = None if self.command is None else self.command.sharing_key
+        return self.is_offline, self.fail_fast_timeout, self.may_prompt, rights, privacy
 
 
 _DEFAULT: Final = RequestContext()

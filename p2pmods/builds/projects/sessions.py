@@ -120,9 +120,10 @@ class Access:
     obstacle: Obstacle | None = None
 
     @property
-    def has_known_patterns(self) -> bool:
-        """Whether the node knows which paths the client treats as private."""
-        return self.session is not None and (self.session.has_environment or self.session.is_in_advance)
+    def private(self) -> tuple[PrivateLists, ...] | None:
+        """The client's private patterns, or None if the node does not know them."""
+        session = self.session
+        return session.private if session is not None and (session.has_environment or session.is_in_advance) else None
 
     @property
     def is_offline(self) -> bool:

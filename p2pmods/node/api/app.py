@@ -31,12 +31,11 @@ from p2pmods.node.api.routes import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from p2pmods.base.httpd.message import Headers, Request
     from p2pmods.base.httpd.parser import Refusal
     from p2pmods.base.httpd.socket_table import SocketEndpoints
     from p2pmods.builds.projects.go_sessions import GoSessions
+    from p2pmods.config.privacy import Privacy
     from p2pmods.node.api.authentication import Authenticator
     from p2pmods.node.api.control import ControlApi
     from p2pmods.node.api.module_proxy import ModuleProxyApi
@@ -85,13 +84,8 @@ class App:
         *,
         listener: Listener,
         needs_credential: bool,
-        record_request: Callable[[str, bool], None],
+        privacy: Privacy,
     ) -> None:
-        """`record_request` is called with each requested module path, before any source is contacted.
-
-        Its second argument is `Access.has_known_patterns`. It is not called for a cached file that is served before
-        its client has been identified, or for a remote client.
-        """
         self._sessions = sessions
         self._go_sessions = go_sessions
         self._module_proxy = apis.module_proxy
@@ -105,7 +99,7 @@ class App:
         self._listener = listener
         self._is_main = listener is Listener.HTTP
         self._default_access = None if needs_credential else Access()
-        self._record_request = record_request
+        self._privacy = privacy
 
     def admit(self, headers: Headers) -> Response | None:
         """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
@@ -204,10 +198,13 @@ class App:
                 return await self._sumdb.respond(route, access, cached_only=cached_only)
             case _:
                 if not (access.is_provisional or access.is_remote):
-                    self._record_request(module_path(route), access.has_known_patterns)
+                    self._privacy.record_request(module_path(route), has_known_patterns=access.private is not None)
                 searches = self._searches
                 proxy = self._module_proxy
-                with searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy):
+                with (
+                    self._privacy.serving(module_path(route), access.private),
+                    searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
+                ):
                     return await self._module_proxy.respond(
                         route,
                         access,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.builds.projects.sessions import Access
+    from p2pmods.config.privacy import Privacy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.proxy.fetch.prefetch import Prefetcher
@@ -35,6 +36,7 @@ class BulkFetch:
     def __init__(
         self,
         module_proxy: ModuleProxyApi,
+        privacy: Privacy,
         prefetcher: Prefetcher,
         nursery: Tasks,
         access: Access,
@@ -42,6 +44,7 @@ class BulkFetch:
         cached: Iterable[FileKey],
     ) -> None:
         self._module_proxy = module_proxy
+        self._privacy = privacy
         self._access = access
         self._scope = trio.CancelScope()
         self._send_channel, self._receive_channel = trio.open_memory_channel[bytes](math.inf)
@@ -77,7 +80,10 @@ class BulkFetch:
             self._report(key, "URL too long")
             return
         reason: str | None = None
-        with error_boundary("prefetch", file=str(key)) as boundary:
+        with (
+            error_boundary("prefetch", file=str(key)) as boundary,
+            self._privacy.serving(key.module.path, self._access.private),
+        ):
             response = await self._module_proxy.respond(
                 FileRoute(key), self._access, cached_only=False, client="", target=f"/{key.url_path}"
             )

@@ -90,17 +90,22 @@ class SumdbApi:
         if kind == "latest" and not rest:
             return _text_response(await sumdb.latest(), NO_STORE)
         if kind == "lookup":
-            module = parse_lookup_name(rest)
-            if not access.is_remote:
-                self._privacy.record_request(module.path)
-            if not self._privacy.may_ask_sumdb(module.path):
-                reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
-                raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
-            return _text_response(await sumdb.lookup(module), NO_STORE)
+            return _text_response(await self._look_up(sumdb, parse_lookup_name(rest), access), NO_STORE)
         if kind == "tile":
             tile = await sumdb.tile(rest)
             return Response(200, [("Content-Type", "application/octet-stream"), _CACHE_ONE_WEEK], tile)
         raise NotFound(sumdb.name, "unknown endpoint")
+
+    async def _look_up(self, sumdb: SumdbClient, module: ModuleVersion, access: Access) -> bytes:
+        privacy = self._privacy
+        if not access.is_remote:
+            privacy.record_request(module.path)
+        is_allowed = privacy.may_ask_sumdb if access.is_remote else privacy.may_forward_lookup
+        with privacy.serving(module.path, access.private):
+            if not is_allowed(module.path):
+                reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
+                raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
+            return await sumdb.lookup(module)
 
 
 def _failure_name(sumdb: SumdbClient, endpoint: str) -> str:
