@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.base.errors import StoreError
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.node.health import CheckedClock
+from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 from p2pmods.sources.upstream.goproxy_list import Upstream
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
+from p2pmods.store.datadir.layout import Layout
 
 if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
@@ -64,9 +68,25 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         environ=environ,
         host_checker=proxy.host_checker,
         node_url=lambda: f"{context.url}/{core.sessions.own_token}" if needs_token else context.url,
+        clones=Layout(config.data).clones,
+        max_clone_bytes=partial(_max_clone_bytes, context),
     )
     client = Upstream(core.privacy, client=proxy, vcs=vcs, reachability=reachability)
     return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))
+
+
+def _max_clone_bytes(context: NodeContext) -> float:
+    """Return the part of `disk_limit` that the store does not use, so that a clone never displaces a zip. Blocks."""
+    if context.store.low_space_message() is not None:
+        return 0
+    limit = limit_in_bytes(context.config.disk_limit, context.config.data)
+    if limit is None:
+        return math.inf
+    try:
+        statistics = context.store.statistics()
+    except StoreError:
+        return 0
+    return limit - (statistics.bytes - statistics.linked_bytes)
 
 
 class _InterfaceFilter:

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 _READ_SIZE: Final = 64 << 10
 _PIPE_DRAIN_TIMEOUT: Final = 2.0  # seconds to wait for more output after the program has exited
+_TERMINATE_TIMEOUT: Final = 0.5  # seconds between SIGTERM and SIGKILL
+_TERMINATE_POLL_INTERVAL: Final = 0.005
 _BACKGROUND_NICENESS: Final = 10  # at 19, a command makes almost no progress on a busy machine
 
 
@@ -47,6 +50,7 @@ async def run_bounded(
     stdin: bytes = b"",
     allow_daemons: bool = False,
     low_priority: bool = False,
+    stop_gently: bool = False,
     on_start: Callable[[int], None] = lambda _pid: None,
 ) -> Completed:
     """Run `command` and return its exit status and output.
@@ -57,7 +61,7 @@ async def run_bounded(
     its process ID.
 
     Afterward, even after a cancellation, the whole process group is killed, unless the command exited by itself and
-    `allow_daemons` is set.
+    `allow_daemons` is set. With `stop_gently`, it first gets a moment to remove its lock files, except on Windows.
 
     Raises OSError if the command cannot be started.
     """
@@ -81,7 +85,10 @@ async def run_bounded(
             raise LimitExceeded(f"timed out after {timeout:g} s")
     finally:
         with trio.CancelScope(shield=True):
-            if process.returncode is None or not allow_daemons:
+            is_running = process.returncode is None
+            if is_running and stop_gently:
+                await _terminate_group(process)
+            if is_running or not allow_daemons:
                 await kill_tree(process)
             for stream in (process.stdin, process.stdout, process.stderr):
                 if stream is not None:
@@ -145,6 +152,27 @@ async def _write_stdin(stream: trio.abc.SendStream, data: bytes) -> None:
     with contextlib.suppress(trio.BrokenResourceError):
         await stream.send_all(data)
     await stream.aclose()
+
+
+async def _terminate_group(process: trio.Process) -> None:
+    """Send SIGTERM to the process and its group, and wait briefly until they have exited."""
+    import psutil
+
+    def is_running(member: psutil.Process) -> bool:
+        with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+            return member.status() != psutil.STATUS_ZOMBIE
+        return False
+
+    def terminate() -> None:
+        if sys.platform != "win32":
+            members = psutil.Process(process.pid).children(recursive=True)
+            os.killpg(process.pid, signal.SIGTERM)
+            deadline = time.monotonic() + _TERMINATE_TIMEOUT
+            while any(map(is_running, members)) and time.monotonic() < deadline:
+                time.sleep(_TERMINATE_POLL_INTERVAL)
+
+    with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+        await trio.to_thread.run_sync(terminate)
 
 
 async def kill_tree(process: trio.Process) -> None:

@@ -356,7 +356,9 @@ class GoSessions:
             if run_session is not None or not self._config.vcs_credentials:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run_session else {**credentials, **command.environment}
-                session.client_env = ClientEnvironment(environ, self._privacy.private_for_client(session.private))
+                session.client_env = ClientEnvironment(
+                    environ, self._privacy.private_for_client(session.private), is_one_command=True
+                )
         return session, command, program, parent_editor(process)
 
     def _required_files(

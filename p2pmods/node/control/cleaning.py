@@ -19,6 +19,8 @@ from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.proxy.maintenance.disk_limit import evictable_zips
 from p2pmods.sources.upstream.blocked_versions import Availability
 from p2pmods.sources.upstream.errors import PolicyRefusal
+from p2pmods.sources.upstream.vcs import clones
+from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -39,7 +41,7 @@ PROBE_TIMEOUT: Final = 10.0  # seconds
 
 
 def clean(commands: StoreCommands, teams: Iterable[PrivateSwarm]) -> CleanReport:
-    """Evict zips and return `clean --json`. Call it in a trio worker thread. Raises StoreError."""
+    """Evict zips and clones, and return `clean --json`. Call it in a trio worker thread. Raises StoreError."""
     store, projects = commands.store, commands.projects.projects
     commands.projects.follower.check_trees()  # A go.sum may have changed a moment ago.
     own = {need.name for project in projects.all() for need in (*project.needs(projects.platforms), *project.rest)}
@@ -68,6 +70,7 @@ def clean(commands: StoreCommands, teams: Iterable[PrivateSwarm]) -> CleanReport
             _count(report["irreplaceable"], entry.size)
         elif size := store.evict(replace(entry, in_module_cache=False), _REASON):  # unless a build has just used it
             _count(report["freed"], size)
+    report["freed"]["bytes"] += sum(clones.evict(Layout(store.data).clones, 0))
     return report
 
 

@@ -9,6 +9,7 @@ import errno
 import os
 import shutil
 import stat
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
@@ -157,6 +158,9 @@ def remove(path: Path) -> bool:
 def remove_tree(directory: Path) -> None:
     """Remove a directory tree, including read-only entries. Entries that cannot be removed are skipped."""
     for parent, names, files in os.walk(directory):
+        if sys.platform == "win32":  # `os.walk` would follow a junction.
+            with suppress(OSError):
+                names[:] = [name for name in names if not Path(parent, name).lstat().st_reparse_tag]
         for name in (*names, *(files if os.name == "nt" else ())):  # Only Windows refuses to remove read-only files.
             entry = Path(parent, name)
             with suppress(OSError):  # Another process may be removing it too.

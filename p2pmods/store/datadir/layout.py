@@ -38,6 +38,10 @@ class Layout:
         return self.data / "tmp"
 
     @property
+    def clones(self) -> Path:
+        return self.data / "clones"
+
+    @property
     def quarantine(self) -> Path:
         return self.data / "quarantine"
 

@@ -41,7 +41,7 @@ def clean(data: Path | None, *, as_json: bool) -> None:
     if as_json:
         echo_json(report)
         return
-    echo(f"Freed {_amount(report['freed'])}." if report["freed"]["files"] else "There is nothing to free.")
+    echo(f"Freed {_amount(report['freed'])}." if report["freed"]["bytes"] else "There is nothing to free.")
     reason = "while the upstream is unavailable" if report["offline"] else "that may not be available again"
     kept = (
         (report["projects"], "for your projects"),

@@ -39,7 +39,10 @@ class ClientEnvironment:
     Instances compare by identity, because one client may have access to modules that another does not.
     """
 
-    def __init__(self, environ: Mapping[str, str], private_paths: PathMatcher) -> None:
+    def __init__(
+        self, environ: Mapping[str, str], private_paths: PathMatcher, *, is_one_command: bool = False
+    ) -> None:
+        self.is_one_command = is_one_command  # false for `p2pmods run`, which may start any number of commands
         self.environ = environ
         self._private_paths = private_paths
         self.number = next(_numbers)

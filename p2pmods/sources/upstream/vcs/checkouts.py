@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+import weakref
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,8 @@ from p2pmods.store.datadir.fs import remove_tree
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+
+    from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 
 _PREFIX: Final = "vcs-"
 
@@ -44,6 +47,15 @@ class Checkout:
     def downloads(self) -> Path:
         return self.directory / "mod" / "cache" / "download"
 
+    @property
+    def clones(self) -> Path:
+        """Where `go` looks for its clones. This is usually a link; see `clones.py`."""
+        return self.directory / "mod" / "cache" / "vcs"
+
+    def clear(self) -> None:
+        """Remove everything that `go` has downloaded, except the lasting clones. Blocks."""
+        remove_tree(self.directory / "mod")
+
 
 class Checkouts:
     """A cache of checkouts, since the `.mod` and the zip of a version are often requested soon after its `.info`.
@@ -58,6 +70,7 @@ class Checkouts:
         self._max_idle = max_idle
         self._checkouts: dict[tuple[str, int], Checkout] = {}  # keyed by module path and owner
         self._tainted: list[Checkout] = []
+        self._memos: dict[weakref.ref[ClientEnvironment], Path] = {}
         self._sweep_lock = trio.Lock()
         self._swept = False
 
@@ -77,6 +90,13 @@ class Checkouts:
             self._drop_user(checkout)
             with trio.CancelScope(shield=True):
                 await self.expire()
+
+    def memo(self, checkout: Checkout, client_env: ClientEnvironment | None) -> Path:
+        """Return where Git's answers are kept: for the client's command if it is known, or else for one run."""
+        if client_env is None or not client_env.is_one_command:
+            remove_tree(checkout.directory / "memo")
+            return checkout.directory / "memo"
+        return self._memos.setdefault(weakref.ref(client_env), self._parent / f"{_PREFIX}memo-{client_env.number}")
 
     async def _acquire(self, path: str, owner: int) -> Checkout:
         while True:
@@ -123,6 +143,7 @@ class Checkouts:
         await self._remove(
             tainted + idle[:excess] + [c for c in idle[excess:] if now - c.idle_since >= self._idle_timeout]
         )
+        await self._remove_memos([client_env for client_env in self._memos if client_env() is None])
 
     def next_expiry(self) -> float:
         """Return the trio time at which the next checkout expires, or infinity if none is idle."""
@@ -133,6 +154,13 @@ class Checkouts:
     async def aclose(self) -> None:
         """Remove all checkouts, even those in use."""
         await self._remove(list(self._checkouts.values()))
+        await self._remove_memos(list(self._memos))
+
+    async def _remove_memos(self, owners: list[weakref.ref[ClientEnvironment]]) -> None:
+        directories = [self._memos.pop(owner) for owner in owners]
+        with trio.CancelScope(shield=True):
+            for directory in directories:
+                await trio.to_thread.run_sync(remove_tree, directory)
 
     async def _remove(self, checkouts: list[Checkout]) -> None:
         for checkout in checkouts:

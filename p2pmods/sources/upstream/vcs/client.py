@@ -36,6 +36,7 @@ from p2pmods.sources.upstream.errors import (
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.proxy.client_env import MAX_DOWNLOADS, ClientEnvironment, client_env_for
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
+from p2pmods.sources.upstream.vcs.clones import attach, evict, repair
 from p2pmods.sources.upstream.vcs.env import (
     client_go_environment,
     go_environment,
@@ -44,6 +45,7 @@ from p2pmods.sources.upstream.vcs.env import (
     toolchain_environment,
 )
 from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
+from p2pmods.sources.upstream.vcs.git_wrapper import wrap_git
 from p2pmods.sources.upstream.vcs.routes import RouteFinder
 
 if TYPE_CHECKING:
@@ -57,6 +59,12 @@ _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest
 _READ_SIZE: Final = 1 << 20
 _NO_GO: Final = "the `go` command is required but was not found"
 SLOW_RUN_LOG_DELAY: Final = 30.0  # seconds after which a run of the `go` command is logged as slow
+# Failures that lie with the clone rather than with the host.
+_CLONE_FAILURE: Final = re.compile(
+    rb"\.lock': File exists|'origin' does not appear|not a git repository|dubious ownership|is corrupt|bad object"
+    rb"|signal: (killed|terminated)|exit status (137|143)|codehost\.WorkDir|insufficient permission"
+)
+_MAX_CLONE_ATTEMPTS: Final = 2  # runs with the lasting clones, before one with a temporary clone
 
 T = TypeVar("T")
 
@@ -104,15 +112,21 @@ class VersionControl:
         settings: Callable[[Mapping[str, str]], Mapping[str, str]] = read_go_settings,
         host_checker: HostChecker | None = None,
         node_url: Callable[[], str] = lambda: "",
+        clones: Path | None = None,
+        max_clone_bytes: Callable[[], float] = lambda: math.inf,
     ) -> None:
         """`go` is the node's own `go` command, or None if there is none.
 
         `vcs_credentials` lets the runs in the node's own environment use the user's credentials. `settings` reads
         Go's settings from an environment. It is called in a thread, once per environment. `host_checker` detects an
         unresponsive host, which Git would wait a long time for. `node_url` returns the URL of the node's module
-        proxy, which serves toolchains.
+        proxy, which serves toolchains. `clones` is the directory for the clones of the node's own environment, and
+        `max_clone_bytes`, which may block, returns how large it may be now.
         """
         self._go = go
+        self._clones = clones
+        self._max_clone_bytes = max_clone_bytes
+        self._clones_fit_in = math.inf  # the limit at the last eviction, or infinity if they may have grown since
         self._reachability = reachability
         self._limits = limits
         self._environ = os.environ if environ is None else environ
@@ -149,7 +163,12 @@ class VersionControl:
 
     async def versions(self, path: str) -> bytes:
         """Return the body of `@v/list`, including retracted versions."""
-        output = await self._go_list(path, "latest", "-versions", "-retracted")
+        output: dict[str, Any] = {}
+        if client_env_for(path) is not None or self._host_guard.is_exempt(path):
+            output = await self._go_list(path, "-versions", "-retracted", path)
+        if not output.get("Versions"):
+            # This fetches a commit, but it tells a package from a module, and names the repository for the guard.
+            output = await self._go_list(path, "-versions", "-retracted", f"{path}@latest")
         versions = output.get("Versions") or []
         if not isinstance(versions, list) or not all(isinstance(version, str) for version in versions):
             raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: invalid Versions field")
@@ -157,7 +176,7 @@ class VersionControl:
 
     async def query(self, path: str, query: str) -> bytes:
         """Return the `.info` for `latest`, a branch, a tag or a commit hash."""
-        output = await self._go_list(path, query)
+        output = await self._go_list(path, f"{path}@{query}")
         version, time, origin = output.get("Version"), output.get("Time"), output.get("Origin")
         try:
             return format_info(Info(str(version or ""), time, origin))
@@ -165,7 +184,7 @@ class VersionControl:
             raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Remove expired checkouts until canceled, and then remove all of them."""
+        """Remove expired checkouts and excess clones until canceled, and then remove all checkouts."""
         task_status.started()
         try:
             while True:
@@ -174,8 +193,17 @@ class VersionControl:
                 )
                 await self._checkouts.expire()
                 self._log_long_runs()
+                await self._evict_clones()
         finally:
             await self.aclose()
+
+    async def _evict_clones(self) -> None:
+        if self._clones is None or not self._clones.is_dir():
+            return
+        max_bytes = await trio.to_thread.run_sync(self._max_clone_bytes)
+        if max_bytes < self._clones_fit_in:
+            self._clones_fit_in = max_bytes
+            await trio.to_thread.run_sync(evict, self._clones, max_bytes)
 
     def _log_long_runs(self) -> None:
         """Log each slow run once, because clients may be waiting. A host may need minutes to pack a repository."""
@@ -209,10 +237,10 @@ class VersionControl:
                 client_env.reachability.mark_unresponsive(path, started=started, waited=fail_fast_timeout())
             raise
 
-    async def _go_list(self, path: str, query: str, *flags: str) -> dict[str, Any]:
+    async def _go_list(self, path: str, *arguments: str) -> dict[str, Any]:
         async with self._checkout(path) as (checkout, client_env):
             try:
-                result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
+                result = await self._run(checkout, client_env, ["list", "-m", "-json", *arguments])
             except UpstreamRefused as error:
                 error.is_skippable = error.is_skippable or await self._is_skipped_by_go(checkout, client_env)
                 raise
@@ -251,7 +279,7 @@ class VersionControl:
             self.runs += 1
             self._run_started_at[checkout] = started
             try:
-                start = partial(self._run_process, checkout, client_env, arguments, go)
+                start = partial(self._run_with_clones, checkout, client_env, arguments, go)
                 result = await (self._run_checked(checkout.path, start) if client_env is None else start())
                 await self._check_result(result, checkout, client_env)
             except UpstreamFailed as failure:
@@ -285,6 +313,43 @@ class VersionControl:
             return await work()
         return await self._host_checker.run_external(path.partition("/")[0], work)
 
+    def _clones_for(self, client_env: ClientEnvironment | None, settings: Mapping[str, str]) -> Path | None:
+        """Return the lasting clones of an environment, or None if it has none."""
+        if client_env is not None:
+            module_cache = Path(settings.get("GOMODCACHE", ""))
+            return module_cache / "cache" / "vcs" if module_cache.is_absolute() else None
+        if self._clones is None:
+            return None
+        with suppress(OSError):
+            self._clones.mkdir(mode=0o700)
+        return self._clones / ("credentials" if self._may_use_credentials else "anonymous")
+
+    async def _run_with_clones(
+        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
+    ) -> Completed:
+        """Run `go` with the lasting clones, and again if they were damaged or removed, finally without them."""
+        clones = self._clones_for(client_env, await self._read_settings(client_env))
+        for _ in range(_MAX_CLONE_ATTEMPTS):
+            if clones is None or (marker := await trio.to_thread.run_sync(attach, checkout.clones, clones)) is None:
+                break
+            result = None
+            try:
+                result = await self._run_process(checkout, client_env, arguments, go)
+            finally:
+                is_intact = marker.remove()
+                if client_env is None:
+                    self._clones_fit_in = math.inf
+                with trio.CancelScope(shield=True):
+                    if result is None or result.status != 0:
+                        is_intact &= not await trio.to_thread.run_sync(repair, clones)
+                    if result is not None and result.status != 0:
+                        is_intact &= _CLONE_FAILURE.search(result.stdout + result.stderr) is None
+                    if not is_intact:
+                        await trio.to_thread.run_sync(checkout.clear)
+            if is_intact:
+                return result
+        return await self._run_process(checkout, client_env, arguments, go)
+
     async def _run_process(
         self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
     ) -> Completed:
@@ -306,6 +371,9 @@ class VersionControl:
             )
         env |= go.environ
         routes = RouteFinder(checkout.path.partition("/")[0], env)
+        with suppress(OSError):
+            memo = self._checkouts.memo(checkout, client_env)
+            env = env | wrap_git(checkout.directory, env, memo=memo, follows_host=client_env is None, reference=None)
         run = partial(
             run_bounded,
             [go.command, *arguments],
@@ -314,6 +382,7 @@ class VersionControl:
             timeout=self._limits.run_timeout,
             max_output=_MAX_OUTPUT,
             allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
+            stop_gently=True,
             on_start=routes.on_start,
         )
         try:
@@ -322,7 +391,7 @@ class VersionControl:
             watch = partial(routes.fail_if_unresponsive, self._host_checker, is_outage=self._reachability.has_outage)
             return await race([Attempt(run, 0), Attempt(watch)])
         except LimitExceeded as error:
-            checkout.is_tainted = True  # Git leaves its lock files behind
+            checkout.is_tainted = True
             raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error

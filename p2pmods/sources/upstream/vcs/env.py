@@ -32,9 +32,11 @@ _WITHHELD_VARIABLES: Final = re.compile(
     r"P2PMODS_\w*|GO(?!DEBUG$)[A-Z0-9]+|GIT_(DIR|WORK_TREE|INDEX_FILE|COMMON_DIR|OBJECT_DIRECTORY|NAMESPACE)"
 )
 _GIT_CONFIG: Final = (
-    ("gc.auto", "0"),  # otherwise Git leaves a garbage collection running in the background
-    ("maintenance.auto", "false"),
+    # Store each fetch as one pack. If Git is stopped while it unpacks one, the clone has a commit without its files.
+    ("fetch.unpackLimit", "1"),
 )
+# In the node's own environment, Git must not leave a garbage collection running in the background.
+_NO_DETACHING: Final = (("gc.autoDetach", "false"), ("maintenance.autoDetach", "false"))
 
 
 # The `http.*` and `http.URL.*` keys in the user's Git configuration that control how repositories are reached. Client
@@ -80,7 +82,7 @@ def go_environment(
     else, except that its GIT_CONFIG_* entries are appended to the others.
     """
     home, extra = str(directory), dict(extra or {})
-    config = [*_GIT_CONFIG, *git_http, *_pop_git_config(extra)]
+    config = [*_GIT_CONFIG, *_NO_DETACHING, *git_http, *_pop_git_config(extra)]
     if credentials:
         config += _pop_git_config(dict(environ))
     env = {name: environ[name] for name in _INHERITED_VARIABLES if name in environ}

@@ -61,6 +61,10 @@ class InternalHostGuard:
         self._proxies = read_web_proxies(os.environ if environ is None else environ)
         self._resolve = resolve or resolve_host
 
+    def is_exempt(self, path: str) -> bool:
+        """Return whether module `path` may come from any host."""
+        return self._allowed.matches(path)
+
     async def check(self, path: str) -> None:
         """Raise UpstreamRefused if the host of module `path` is internal and `path` is not in `allowed`.
 

@@ -141,15 +141,23 @@ class RouteFinder:
             return None
         try:
             go = psutil.Process(self._pid)
-            children = defaultdict(list)
-            for process in go.children(recursive=True):
-                children[process.ppid()].append(process)
-            if children:
+            children = _descendants(go)
+            locks = _open_locks([go, *children[go.pid]])
+            if children[go.pid] or locks:
                 self._has_seen_children = True
-                return set(self._below(go, children))
+                return set(self._below(go, children)) or set(self._of_lock_holders(go, locks))
             return set(_unanswered(go, self._discovery_route(go)))
         except _INSPECTION_ERRORS:
             return None
+
+    def _of_lock_holders(self, go: psutil.Process, locks: set[str]) -> Iterator[Route]:
+        """Yield the pending routes of the user's other `go` processes that may hold one of `locks`."""
+        for other in psutil.process_iter() if locks else ():
+            with suppress(*_INSPECTION_ERRORS):
+                if other != go and other.name() in ("go", "go.exe") and other.username() == go.username():
+                    children = _descendants(other)
+                    if locks & _open_locks([other, *children[other.pid]]):
+                        yield from self._below(other, children)
 
     def _below(self, parent: psutil.Process, children: Mapping[int, list[psutil.Process]]) -> Iterator[Route]:
         """Yield the pending routes of the innermost processes, which are the ones that connect."""
@@ -213,6 +221,24 @@ class RouteFinder:
             )
             self._outputs[command] = os.fsdecode(done.stdout[:MAX_GIT_CONFIG]).strip()
         return self._outputs[command]
+
+
+def _descendants(root: psutil.Process) -> defaultdict[int, list[psutil.Process]]:
+    """Return the processes below `root`, by the ID of their parent."""
+    children = defaultdict(list)
+    for process in root.children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            children[process.ppid()].append(process)
+    return children
+
+
+def _open_locks(processes: list[psutil.Process]) -> set[str]:
+    """Return the lock files that the processes hold or wait for."""
+    locks: set[str] = set()
+    for process in processes:
+        with suppress(*_INSPECTION_ERRORS):
+            locks.update(file.path for file in process.open_files() if file.path.endswith(".lock"))
+    return locks
 
 
 def _unanswered(process: psutil.Process, route: TcpRoute | None) -> list[TcpRoute]:

@@ -117,12 +117,12 @@ def test_client_cannot_override_the_direct_download_settings(tmp_path: Path) -> 
     assert env.keys().isdisjoint({*tracing, "PWD"})
 
 
-@pytest.mark.parametrize(("count", "expected_count"), [("", "2"), ("1", "3"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
+@pytest.mark.parametrize(("count", "expected_count"), [("", "1"), ("1", "2"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
 def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, expected_count: str) -> None:
     environ = {"GIT_CONFIG_COUNT": count, "GIT_CONFIG_KEY_0": "a.b", "GIT_CONFIG_VALUE_0": "c"}
     env = client_go_environment(tmp_path, environ)
     assert env["GIT_CONFIG_COUNT"] == expected_count
-    assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "gc.auto")
+    assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "fetch.unpackLimit")
 
 
 def test_environment_is_released_with_its_session() -> None:

@@ -102,6 +102,19 @@ async def test_every_kind_of_route_has_a_deadline(tmp_path: Path, url: str, envi
     assert not client.reachability.is_offline, "a Git host says nothing about the internet"
 
 
+async def test_run_that_waits_for_the_lock_of_a_clone_has_the_same_deadline(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        proxy = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        patient, hurried = (client_env(tmp_path, "https://git.invalid/", https_proxy=proxy) for _ in range(2))
+        async with open_vcs(tmp_path) as (vcs, _), trio.open_nursery() as nursery:
+            with client_waits(client_env=patient):
+                nursery.start_soon(vcs.versions, LIB)
+            await trio.lowlevel.wait_readable(silent)
+            with client_waits(client_env=hurried), fail_fast(), pytest.raises(Unresponsive):
+                await vcs.versions(LIB)
+            nursery.cancel_scope.cancel()
+
+
 async def test_discovery_has_a_deadline(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         env = client_env(tmp_path, "unused:", HTTPS_PROXY=f"http://127.0.0.1:{silent.getsockname()[1]}")

@@ -1,0 +1,187 @@
+"""Lasting clones: directories with the layout of `$GOMODCACHE/cache/vcs`, to which checkouts are linked.
+
+A clone answers without asking for credentials. A client's runs therefore use the clones in that client's own module
+cache, which it can read anyway, and runs in the node's environment use clones in the data directory.
+
+`go` keeps each clone in a directory HASH, locks HASH.lock while it changes the clone, and starts again if HASH.info
+is missing. The functions here take the same lock, and they all block.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+import threading
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import psutil
+
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
+from p2pmods.store.datadir.fs import remove_tree
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_MARKER_PREFIX: Final = "p2pmods-run-"
+_MAX_READ: Final = 64 << 10  # bytes of a clone's configuration
+_repair_lock: Final = threading.Lock()  # A run must not skip a clone because another run is repairing it.
+
+
+@dataclass(frozen=True, slots=True)
+class Marker:
+    """An empty directory beside the clones, which shows whether they were removed during a run.
+
+    `go` takes a go.mod file that Git cannot read for one that does not exist, so such a run may succeed with wrong
+    content. `go clean -modcache` changes the mode of every directory before it removes the first file.
+    """
+
+    path: Path
+    mode: int
+
+    def remove(self) -> bool:
+        """Remove the marker, and return whether it was untouched."""
+        try:
+            mode = self.path.stat().st_mode
+            self.path.rmdir()
+        except OSError:
+            return False
+        return mode == self.mode
+
+
+def attach(link: Path, clones: Path) -> Marker | None:
+    """Make `link` lead to `clones` for one run. If that is impossible, `go` clones into `link` itself."""
+    try:
+        clones.mkdir(parents=True, exist_ok=True)
+        link.parent.mkdir(parents=True, exist_ok=True)
+        if not os.path.lexists(link):
+            _link_directory(link, clones)
+        if link.samefile(clones):
+            repair(clones)
+            marker = Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones))
+            return Marker(marker, marker.stat().st_mode)
+    except OSError:
+        pass
+    with suppress(OSError):
+        link.unlink()
+    return None
+
+
+def _link_directory(link: Path, target: Path) -> None:
+    if sys.platform == "win32":
+        import _winapi
+
+        _winapi.CreateJunction(str(target), str(link))  # Unlike a symbolic link, it needs no privilege.
+    else:
+        link.symlink_to(target.absolute())
+
+
+def repair(clones: Path) -> bool:
+    """Undo what a killed Git has left in any idle clone, and return whether there was something to undo."""
+    is_repaired = False
+    with _repair_lock:
+        for info in _list(clones, "*.info"):
+            clone = info.with_suffix("")
+            with suppress(OSError):
+                if _leftovers(clone):
+                    is_repaired |= _remove_leftovers(clone)
+    return is_repaired
+
+
+def _remove_leftovers(clone: Path) -> bool:
+    with _locked(clone):
+        leftovers = [] if _has_running_git(clone) else _leftovers(clone)
+        for file in leftovers:
+            if sys.platform == "win32":
+                file.chmod(0o600)
+            file.unlink()
+    return bool(leftovers)
+
+
+def _leftovers(clone: Path) -> list[Path]:
+    """Return the files to remove if no Git is running in `clone`. Raises OSError."""
+    info = clone.with_suffix(".info")
+    if not _read(info).startswith(b"git"):
+        return []
+    names = os.listdir(clone)  # noqa: PTH208 - This runs for every clone, and paths are slow to construct.
+    if "objects" in names and not ({"HEAD", "config", "refs"} <= set(names) and b"url" in _read(clone / "config")):
+        return [info]  # `go` would take the clone for initialized.
+    found = [clone / name for name in names if name.endswith(".lock")]
+    for directory in {"refs", "reftable"}.intersection(names):
+        for parent, _, files in os.walk(clone / directory):
+            found += [Path(parent, name) for name in files if name.endswith(".lock")]
+    return found + _list(clone / "objects" / "pack", "tmp_*")
+
+
+def _has_running_git(clone: Path) -> bool:
+    """Return whether Git works in `clone` without Go's lock, as it does for a garbage collection."""
+    for process in psutil.process_iter():
+        with suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+            if process.name().startswith("git") and clone.samefile(process.cwd()):
+                return True
+    return False
+
+
+def evict(root: Path, max_bytes: float) -> list[int]:
+    """Remove the node's own clones under `root` until the rest fit in `max_bytes`, and return their sizes.
+
+    The most recently updated ones are kept, and so is a clone that is being updated.
+    """
+    clones = [lock.with_suffix("") for lock in _list(root, "*/*.lock")]
+    freed = []
+    for _, size, clone in sorted(((*_measure(clone), clone) for clone in clones), reverse=True):
+        if 0 < size <= max_bytes:
+            max_bytes -= size
+            continue
+        with suppress(OSError):
+            with _locked(clone):
+                for marker in _list(clone.parent, f"{_MARKER_PREFIX}*"):  # `go` reads a clone without its lock.
+                    remove_tree(marker)
+                clone.with_suffix(".info").unlink(missing_ok=True)
+                remove_tree(clone)
+            freed.append(size)
+            clone.with_suffix(".lock").unlink()
+    return freed
+
+
+def _measure(clone: Path) -> tuple[float, int]:
+    """Return the time of the clone's last update, and its size in bytes."""
+    updated_at = 0.0
+    size = 0
+    for parent, _, names in os.walk(clone):
+        for name in names:
+            with suppress(OSError):
+                status = Path(parent, name).lstat()
+                updated_at = max(updated_at, status.st_mtime)
+                size += status.st_size
+    return updated_at, size
+
+
+@contextmanager
+def _locked(clone: Path) -> Iterator[None]:
+    """Hold Go's lock of a clone. Raises OSError if it is taken."""
+    with clone.with_suffix(".lock").open("ab") as file:
+        if sys.platform == "win32":
+            import msvcrt
+
+            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+        else:
+            import fcntl
+
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+
+
+def _list(directory: Path, pattern: str) -> list[Path]:
+    try:
+        return list(directory.glob(pattern))
+    except OSError:  # It was removed meanwhile.
+        return []
+
+
+def _read(file: Path) -> bytes:
+    with file.open("rb") as opened:
+        return opened.read(_MAX_READ)

@@ -1,0 +1,105 @@
+"""A `git` script on the PATH of the node's `go` runs, which makes several runs cost the Git host as much as one.
+
+A `go` process lists a repository's refs once, and fetches its whole history at most once. The node starts a process
+for each request, so the script remembers both steps for as long as the client's command runs. It passes every
+command line that it does not know to Git unchanged. Without it, as on Windows, each run repeats those steps.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+_SCRIPT: Final = r"""#!/bin/sh
+PATH=${PATH#*:}
+tool() { PATH=$PATH:/usr/bin:/bin "$@"; }
+
+# Git must be able to remove its lock files even if the link to the clones is gone.
+if [ "$GIT_DIR" -ef . ]; then cd -P . && GIT_DIR=$PWD; fi
+clone=${PWD##*/}
+memo=$P2PMODS_GIT_MEMO/$clone
+
+list_refs_once() {
+    exec 9>>"$memo.lock"  # shows RouteFinder which runs wait for each other
+    until [ -f "$memo.refs" ] || tool ln -s $$ "$memo.pid" 2>/dev/null; do
+        kill -0 "$(tool readlink "$memo.pid")" 2>/dev/null && tool sleep 0.02 || break
+    done
+    [ -f "$memo.refs" ] && return
+    trap 'tool rm -f "$memo.pid"' EXIT
+    trap 'exit 143' TERM
+    git "$@" >"$memo.$$" 9>&- && tool mv -f "$memo.$$" "$memo.refs"
+}
+
+local_tags() { git --git-dir=. for-each-ref --format='%(objectname)%09%(refname)' refs/tags; }
+
+delete_stale_tags() {
+    local_tags | tool grep -vxFf "$memo.refs" | while read -r hash ref; do
+        git --git-dir=. update-ref -d "$ref" "$hash"
+    done
+}
+
+has_all_tags() {
+    [ "$(local_tags | tool grep -cxFf "$memo.refs")" = "$(tool grep -c '[[:space:]]refs/tags/[^^]*$' "$memo.refs")" ]
+}
+
+case "$*" in
+"ls-remote -q "*)
+    list_refs_once "$@" || exit
+    if [ "$P2PMODS_GIT_FOLLOW" ]; then delete_stale_tags 2>/dev/null; fi
+    tool cat "$memo.refs"
+    exit ;;
+"ls-remote "*://*)  # `go` tries a scheme, and ignores the output.
+    memo=$P2PMODS_GIT_MEMO/reached
+    tool grep -qsxF "$*" "$memo" && exit
+    git "$@" && printf '%s\n' "$*" >>"$memo"
+    exit ;;
+"fetch -f "*" refs/tags/*:refs/tags/*")
+    [ -f "$memo.fetched" ] && [ -s FETCH_HEAD ] && [ ! -f shallow ] && exit
+    git "$@" && : >"$memo.fetched"
+    exit ;;
+"tag -l")  # If this prints nothing, `go` asks the host for the tag's commit.
+    [ "$P2PMODS_GIT_FOLLOW" ] && exit ;;
+"for-each-ref "*--merged*)  # If this prints nothing, `go` fetches all tags before it chooses a pseudo-version.
+    [ "$P2PMODS_GIT_FOLLOW" ] && [ ! -f "$memo.fetched" ] && ! has_all_tags && exit ;;
+"remote add "*)
+    reference=$P2PMODS_GIT_REFERENCE/$clone
+    if [ "$P2PMODS_GIT_REFERENCE" ] && [ -d "$reference/objects" ]; then
+        printf '%s\n' "$reference/objects" >objects/info/alternates
+        tool cp "$reference/shallow" . 2>/dev/null
+    fi ;;
+esac
+exec git "$@"
+"""
+
+
+def wrap_git(
+    directory: Path, environ: Mapping[str, str], *, memo: Path, follows_host: bool, reference: Path | None
+) -> dict[str, str]:
+    """Write the script under `directory`, and return the variables that enable it in `environ`. Raises OSError.
+
+    Runs with the same `memo` directory see the same refs. With `follows_host`, a clone's tags count only if the host
+    still has them, as if the clone were new. A new clone reads the objects of its counterpart in `reference`, if any,
+    like one made by `git clone --reference`.
+    """
+    path = environ.get("PATH", "")
+    if sys.platform == "win32" or os.pathsep in str(directory) or shutil.which("git", path=path) is None:
+        return {}
+    if not os.access("/bin/sh", os.X_OK):
+        return {}
+    script = directory / "bin" / "git"
+    script.parent.mkdir(exist_ok=True)
+    script.write_text(_SCRIPT)
+    script.chmod(0o700)
+    memo.mkdir(exist_ok=True)
+    return {
+        "PATH": f"{script.parent}{os.pathsep}{path}",
+        "P2PMODS_GIT_MEMO": str(memo),
+        "P2PMODS_GIT_FOLLOW": "1" if follows_host else "",
+        "P2PMODS_GIT_REFERENCE": str(reference or ""),
+    }

@@ -1,0 +1,212 @@
+"""Lasting clones save downloads, give nobody more access, and survive whatever happens to them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.base.concurrency.subprocesses import run_bounded
+from p2pmods.base.concurrency.waiting_clients import client_waits
+from p2pmods.base.errors import NotFound, Refused
+from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
+from p2pmods.sources.upstream.vcs import clones
+from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
+from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
+from p2pmods.store.datadir.fs import remove_tree
+from simulations.virtual.git_repos import git
+from tests.polling import wait_until
+from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost, go
+from tests.sources.upstream.vcs.test_client import fetch, resolve_nothing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import AbstractContextManager
+
+V1 = ModuleVersion(LIB, "v1.0.0")
+posix = pytest.mark.posix("shell scripts")
+
+
+def with_git(test: Callable[..., Any]) -> Callable[..., Any]:
+    return pytest.mark.slow(pytest.mark.go(posix(test)))
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> MeteredHost:
+    return MeteredHost(tmp_path / "host")
+
+
+def make_vcs(host: MeteredHost, token: str = "", idle_timeout: float = 0, **options: Any) -> VersionControl:
+    return VersionControl(
+        Path("go"),
+        host.root.parent / "checkouts",
+        reachability=HostReachability(),
+        limits=VcsLimits(checkout_idle_timeout=idle_timeout),
+        hosts=InternalHostGuard(environ={}, resolve=resolve_nothing),
+        extra_env={**host.extra_env, "TOKEN": token},
+        vcs_credentials=bool(token),
+        clones=host.root.parent / "clones",
+        **options,
+    )
+
+
+def command(environ: dict[str, str], *, is_one_command: bool = True) -> AbstractContextManager[None]:
+    return client_waits(client_env=ClientEnvironment(environ, Patterns("*"), is_one_command=is_one_command))
+
+
+async def resolve(vcs: VersionControl, query: str) -> str:
+    return str(json.loads(await vcs.query(LIB, query))["Version"])
+
+
+@with_git
+async def test_a_command_lists_the_refs_once_and_fetches_nothing_for_its_lists(host: MeteredHost) -> None:
+    vcs = make_vcs(host)
+    await go(host.machine("twin"), "list", "-m", "-versions", "-retracted", *MODULES)
+    alone = host.take_sent()
+    with command(host.machine("ada")):
+        async with trio.open_nursery() as nursery:
+            for path in MODULES:
+                nursery.start_soon(vcs.versions, path)
+    assert host.take_sent() == alone
+
+
+@with_git
+async def test_an_environment_of_many_commands_sees_each_new_tag(host: MeteredHost) -> None:
+    vcs = make_vcs(host, idle_timeout=60)
+    with command(host.machine("ada"), is_one_command=False):
+        assert await vcs.versions(LIB) == b"v1.0.0\n"
+        git(host.repository, "tag", "v1.1.0")
+        assert await vcs.versions(LIB) == b"v1.0.0\nv1.1.0\n"
+
+
+@with_git
+@pytest.mark.parametrize("damage", ["shallow.lock", "refs/heads/main.lock", "config", "HEAD"])
+async def test_the_work_of_a_killed_git_is_undone(host: MeteredHost, damage: str) -> None:
+    ada = host.machine("ada")
+    await go(ada, "list", "-m", str(V1))
+    (clone,) = await trio.Path(ada["GOMODCACHE"]).glob("cache/vcs/*/")
+    await ((clone / damage).unlink() if damage == "HEAD" else (clone / damage).write_text(""))
+    host.commit(LIB, {"new": ""})
+    with command(ada):
+        version = await resolve(make_vcs(host), "main")
+    host.take_sent()
+    assert await go(ada, "list", "-m", f"{LIB}@main") == f"{LIB} {version}\n"
+    assert b"PACK" not in host.take_sent()
+
+
+@with_git
+async def test_cleaning_the_module_cache_during_a_run_does_not_change_a_file(host: MeteredHost) -> None:
+    """`go` succeeds with an invented go.mod if the clone disappears just before it reads the real one."""
+    ada = host.machine("ada", PATH=f"{host.root}:{os.environ['PATH']}")
+    clean = f"(cd / && GOMODCACHE={ada['GOMODCACHE']} go clean -modcache)"
+    (host.root / "git").write_text(f'#!/bin/sh\n[ "$1" = cat-file ] && {clean}\nexec {shutil.which("git")} "$@"\n')
+    (host.root / "git").chmod(0o700)
+    with command(ada):
+        assert await fetch(make_vcs(host), FileKind.MOD, V1) == (host.repository / "go.mod").read_bytes()
+
+
+@with_git
+async def test_an_unusable_module_cache_does_not_fail_a_download(host: MeteredHost) -> None:
+    with command(host.machine("ada", GOMODCACHE=f"{os.devnull}/mod")):
+        assert await resolve(make_vcs(host), "main") == "v1.0.0"
+
+
+@with_git
+async def test_nobody_gains_access_through_the_clone_of_another(host: MeteredHost) -> None:
+    vcs = make_vcs(host, "t0ken")
+    commit = json.loads(await vcs.query(LIB, "v1.0.0"))["Origin"]["Hash"]
+    with command(host.machine("ada")):
+        await resolve(vcs, "v1.0.0")
+    for query in ("v1.0.0", commit):
+        with command(host.machine("eve", TOKEN="")), pytest.raises(Refused):
+            await resolve(vcs, query)
+        with pytest.raises(Refused):
+            await resolve(make_vcs(host, environ=host.machine("ada")), query)
+
+
+@with_git
+async def test_a_servers_clone_answers_like_a_new_one(host: MeteredHost) -> None:
+    vcs = make_vcs(host, "t0ken")
+    host.commit(LIB, {"a": ""})
+    host.commit(LIB, {"b": ""})
+    await resolve(vcs, "main")
+    for number, change in enumerate(["v1.1.0 HEAD~", "-f v1.1.0", "-d v1.1.0", "-am note v1.2.0 HEAD~"]):
+        git(host.repository, "tag", *change.split())
+        expected = await go(host.machine(f"new{number}"), "list", "-m", f"{LIB}@main")
+        assert await resolve(vcs, "main") == expected.split()[1], change
+    with pytest.raises(NotFound):
+        await resolve(vcs, "v1.1.0")
+    host.commit(LIB, {"go.mod": f"module {LIB} // moved\n"})
+    git(host.repository, "tag", "-f", "v1.0.0")
+    assert b"moved" in await fetch(vcs, FileKind.MOD, V1)
+    host.take_sent()
+    await fetch(make_vcs(host, "t0ken"), FileKind.ZIP, V1)
+    assert b"PACK" not in host.take_sent()
+
+
+@with_git
+async def test_a_server_evicts_a_clone_that_exceeds_its_limit(host: MeteredHost, tmp_path: Path) -> None:
+    vcs = make_vcs(host, "t0ken", idle_timeout=0.01, max_clone_bytes=lambda: 100)
+    await resolve(vcs, "main")
+    async with trio.open_nursery() as nursery:
+        await nursery.start(vcs.run)
+        await wait_until(lambda: not any((tmp_path / "clones" / "credentials").iterdir()))
+        nursery.cancel_scope.cancel()
+
+
+def fake_clone(clone: Path, size: int = 1, updated_at: int = 0) -> Path:
+    clone.mkdir(parents=True)
+    clone.with_suffix(".info").write_text("git3:https://example.com/lib")
+    clone.with_suffix(".lock").touch()
+    (clone / "data").write_bytes(bytes(size))
+    os.utime(clone / "data", (updated_at, updated_at))
+    return clone
+
+
+def test_eviction_keeps_the_newest_clones_that_fit(tmp_path: Path) -> None:
+    for updated_at, size in enumerate([30, 40, 50, 200]):
+        fake_clone(tmp_path / "anonymous" / str(size), size, updated_at)
+    assert clones.evict(tmp_path, 100) == [200, 30]
+
+
+def test_a_clone_that_is_being_updated_is_left_alone(tmp_path: Path) -> None:
+    clone = fake_clone(tmp_path / "anonymous" / "a")
+    (clone / "shallow.lock").touch()
+    with clones._locked(clone):
+        assert not clones.repair(clone.parent)
+        assert not clones.evict(tmp_path, 0)
+    assert clones.repair(clone.parent)
+
+
+def test_removing_a_checkout_does_not_follow_its_link(tmp_path: Path) -> None:
+    file = fake_clone(tmp_path / "vcs" / "a") / "data"
+    file.chmod(0o444)
+    if clones.attach(tmp_path / "checkout" / "link", tmp_path / "vcs") is None:
+        pytest.skip("the file system has no links")
+    remove_tree(tmp_path / "checkout")
+    assert not (tmp_path / "checkout").exists()
+    assert file.stat().st_mode & 0o777 == 0o444
+
+
+@posix
+async def test_a_stopped_program_can_remove_its_lock(tmp_path: Path) -> None:
+    script = """sh -c 'trap "rm lock; exit" TERM; sleep 600 & : >lock; wait'; :"""
+
+    async def run() -> None:
+        await run_bounded(
+            ["sh", "-c", script], cwd=tmp_path, env=os.environ, timeout=60, max_output=99, stop_gently=True
+        )
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run)
+        await wait_until((tmp_path / "lock").exists)
+        nursery.cancel_scope.cancel()
+    assert not (tmp_path / "lock").exists()
