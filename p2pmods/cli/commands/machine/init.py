@@ -65,7 +65,7 @@ from p2pmods.node.control.verdict import PUBLIC, go_report
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from p2pmods.base.reports.mesh import InviteReport, SwarmReport
     from p2pmods.base.reports.team import IssuedInvite
@@ -159,8 +159,9 @@ def set_up_machine(request: Request, *, skip_confirmation: bool) -> None:
     if steps := plan.steps():
         echo("This will:")
         _print_steps(steps)
-    if plan.team is not None and not plan.team.offered and (steps or skip_confirmation or request.private):
-        _print_lines(exposure_lines(plan.service.config, plan.team.wanted))
+    has_question = plan.team is not None and bool(plan.team.offered)
+    if not has_question and (steps or skip_confirmation or request.private):
+        _print_consequences(plan)
     require_yes(skip=skip_confirmation or not steps)
     if may_ask:
         plan = _ask_about_build_cache(_ask_about_private_modules(plan))
@@ -235,7 +236,14 @@ def _print_steps(steps: list[str]) -> None:
     _print_lines(table([("-", step) for step in steps], indent="  "))
 
 
-def _print_lines(lines: list[str]) -> None:
+def _print_consequences(plan: Plan) -> None:
+    """Print what sharing private modules means, for a user who is not asked about it separately."""
+    if plan.team is not None:
+        _print_lines(exposure_lines(plan.service.config, plan.team.wanted))
+    _print_lines(plan.query_limits())
+
+
+def _print_lines(lines: Iterable[str]) -> None:
     for line in lines:
         echo(line)
     sys.stdout.flush()  # Questions go to standard error.
@@ -258,6 +266,7 @@ def _ask_about_private_modules(plan: Plan) -> Plan:
             "`go` then requests private modules through GOPROXY, so a command that overrides GOPROXY sends their "
             "paths to that proxy."
         )
+    _print_lines(sharing.query_limits())
     if further := [step for step in sharing.go_steps() if step not in plan.go_steps()]:
         echo("Sharing them will also:")
         _print_steps(further)

@@ -154,6 +154,22 @@ class Plan:
                 "No checksum covers them, so a teammate could run code as you."
             )
 
+    def query_limits(self) -> Iterator[str]:
+        """Describe the version queries that `go` cannot resolve once it requests private modules from the node.
+
+        `go` sends no request for them, so the node can neither answer them nor explain the result.
+        """
+        if self.mode is Mode.FALLBACK or not self.patterns:
+            return
+        yield (
+            "`go` cannot request a branch with a slash in its name from the node. Use the commit hash, or the "
+            "version that `GOPROXY=direct go list -m MODULE@feature/login` prints."
+        )
+        yield (
+            "To upgrade private modules with -u=patch, or one that go.mod replaces, set GONOPROXY to the value of "
+            "GOPRIVATE for that command."
+        )
+
 
 def make_plan(request: Request, *, may_ask: bool) -> Plan:
     """Return the plan for a request. Raises UserError for every problem that can be found in advance.

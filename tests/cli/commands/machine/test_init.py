@@ -46,6 +46,7 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     joined = await bob.set_up("join", command)
     assert "1 teammate online (ann)" in joined
     assert "Downloads fail while the node is stopped" in joined
+    assert "with a slash" in joined
     assert json.loads((bob.data / "swarms.json").read_text())["public"] is False
 
     project = ann.sandbox.project(SECRET, sums=False)
@@ -164,6 +165,7 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     asked = await join("y\n\n\n")
     for fact in (f"{SECRET.path} (1 version)", "Git permissions", "overrides GOPROXY", "team office? [y/N]"):
         assert fact in asked
+    assert asked.count("with a slash") == 1
     declined = read_env_file(bob.goenv)
     assert (declined["GOPRIVATE"], "GONOPROXY" in declined, "|" in declined["GOPROXY"]) == (
         "github.com/corp",
@@ -211,7 +213,7 @@ async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkey
 @pytest.mark.usefixtures("impatient")
 async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(machine: Any) -> None:
     ann = machine()
-    await ann.set_up("init", "lab")
+    assert "with a slash" not in await ann.set_up("init", "lab")
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
     ann.goenv.write_text(f"{ann.goenv.read_text()}GONOPROXY=git.corp.example\n")
     out = await ann.set_up("join", INVITE)
