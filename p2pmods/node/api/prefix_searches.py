@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import FileKind, escape_version
@@ -19,12 +19,21 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractContextManager
 
-    from p2pmods.builds.projects.sessions import Session
+    from p2pmods.builds.projects.sessions import Access, Session
+    from p2pmods.config.privacy import Privacy
     from p2pmods.sources.upstream.prefix_search import FindCopy
 
     ModuleRoute = FileRoute | ListRoute | QueryRoute
 
 MAX_UNIDENTIFIED: Final = 32  # client addresses, such as those of containers
+
+
+class _Probe(NamedTuple):
+    """A request that may be part of a prefix search. The fields are the arguments of `PrefixSearch.probing`."""
+
+    path: str
+    endpoint: str
+    version: str | None = None
 
 
 class PrefixSearches:
@@ -50,21 +59,11 @@ class PrefixSearches:
         search = None if session is None else session.prefix_search
         if search is None:
             search = self._of_unidentified(client)
-        match route:
-            case FileRoute(key) if key.kind is not FileKind.INFO:
-                if key.kind is FileKind.MOD:
-                    search.record_module(key.module.path, key.module.version)
-                return nullcontext()
-            case FileRoute(key):
-                path, version = key.module.path, key.module.version
-            case QueryRoute(path, str() as version):
-                pass
-            case _:
-                endpoint = LIST if isinstance(route, ListRoute) else LATEST
-                return search.probing(route.path, endpoint, None, partial(is_package, route), find_copy)
-        return search.probing(
-            path, f"@v/{escape_version(version)}.info", version, partial(is_package, route), find_copy
-        )
+        if isinstance(route, FileRoute) and route.key.kind is FileKind.MOD:
+            search.record_module(route.key.module.path, route.key.module.version)
+        if (probe := _as_probe(route)) is None:
+            return nullcontext()
+        return search.probing(probe.path, probe.endpoint, probe.version, partial(is_package, route), find_copy)
 
     def _of_unidentified(self, client: str) -> PrefixSearch:
         search = self._by_address.get(client)
@@ -72,3 +71,41 @@ class PrefixSearches:
             search = PrefixSearch()
         self._by_address[client] = search
         return search
+
+
+def is_parent_of_private_target(route: ModuleRoute, access: Access, privacy: Privacy) -> bool:
+    """Return whether the request probes a public path only because the command line names a private one below it.
+
+    `go` alone finds a private module before it asks any proxy. In strict mode it requests all prefixes at once, so
+    `go get github.com/corp/lib@BRANCH` would send the name of the branch to a proxy as `github.com@BRANCH`.
+    """
+
+    def may_ask_proxy(path: str) -> bool:
+        with privacy.serving(path, access.private):
+            return privacy.may_ask_proxy(path)
+
+    search = None if access.session is None else access.session.prefix_search
+    probe = _as_probe(route)
+    if search is None or probe is None:
+        return False
+    if search.has_fallback or not privacy.shared.patterns():  # `go` has already tried the private prefixes itself.
+        return False
+    subtree = f"{probe.path}/"
+    targets = [path for path, end in search.targets if end == probe.endpoint and f"{path}/".startswith(subtree)]
+    if not targets or any(map(may_ask_proxy, targets)):
+        return False
+    return may_ask_proxy(probe.path) and not search.is_dependency(probe.path, probe.version)
+
+
+def _as_probe(route: ModuleRoute) -> _Probe | None:
+    """Return None for a go.mod file or a zip, which `go` requests only for a module that it has found."""
+    match route:
+        case FileRoute(key) if key.kind is not FileKind.INFO:
+            return None
+        case FileRoute(key):
+            path, version = key.module.path, key.module.version
+        case QueryRoute(path, str() as version):
+            pass
+        case _:
+            return _Probe(route.path, LIST if isinstance(route, ListRoute) else LATEST)
+    return _Probe(path, f"@v/{escape_version(version)}.info", version)
