@@ -25,7 +25,7 @@ class SharingPolicy:
 
     `database` is the name of that database, as it appears in proofs. `is_public` says that anyone may join the
     swarm. `is_team_module` matches the private paths that this swarm's members share with each other and with
-    nobody else.
+    nobody else. `hides_projects`, if given, returns whether a project may be hidden from the team, and blocks.
     """
 
     def __init__(
@@ -35,10 +35,12 @@ class SharingPolicy:
         *,
         is_public: bool,
         is_team_module: Callable[[str], bool] = lambda _: False,
+        hides_projects: Callable[[], bool] | None = None,
     ) -> None:
         self.is_public = is_public
         self.database = database
         self.is_team_module = is_team_module
+        self._hides_projects = hides_projects
         self._privacy = privacy
         # In a team with an administrator, a CI job has the secret, but is no member, and its signatures do not count.
         self.is_member: Callable[[str], bool] = lambda _node: True
@@ -71,6 +73,12 @@ class SharingPolicy:
         A home requests missing files from its own upstream, and it may not know which paths are private.
         """
         return self._privacy.may_tell_peers(path)
+
+    async def may_tell_seeds(self) -> bool:
+        """Return whether the swarm's seeds may be asked to copy whatever this node downloads."""
+        if self.is_public or self._hides_projects is None:
+            return True
+        return not await trio.to_thread.run_sync(self._hides_projects)
 
     def may_upload(self, stored: StoredFile) -> bool:
         """Return whether peers may download this file.

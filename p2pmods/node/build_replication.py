@@ -165,7 +165,15 @@ def _add_replicator(
     extras = Extras(fetch.projects, fetch.used_files, core.privacy)
     budget = partial(_disk_budget, context)
     planner = Planner(
-        fetch.projects, extras, reports.inventory, context.store, sumdb.client, core.privacy, budget, config.seed
+        fetch.projects,
+        reports.follower,
+        extras,
+        reports.inventory,
+        context.store,
+        sumdb.client,
+        core.privacy,
+        budget,
+        config.seed,
     )
     replicator = parts.replicator = Replicator(
         exchange, planner, copier, gate, role=role, key=lambda: core.key.private, limits=limits

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 from p2pmods.base.problems import Problem
 from p2pmods.builds.buildcache.service import BuildCache
 from p2pmods.builds.projects.build_processes import caches_in_use
+from p2pmods.builds.projects.location import UNKNOWN
+from p2pmods.builds.replication.audience import Audience
 from p2pmods.node.api.share import Share
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
@@ -82,6 +84,7 @@ def build_sharing(
             peer_files=lambda policy: SharedFiles(
                 store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer
             ),
+            hides_projects=lambda team: not Audience(fetch.projects, core.privacy.shared).includes(team, UNKNOWN),
             services=(relay.serve, reports.serve, build_cache.serve, *replication.services),
         )
         swarms.build(parts, replication.seed_queue)

@@ -127,6 +127,7 @@ class MeshParts:
     sumdb: SumdbClient
     peer_sumdb: PeerSumdbClient
     peer_files: Callable[[SharingPolicy], SharedFiles]  # returns the files that a swarm with this policy may download
+    hides_projects: Callable[[str], bool]  # whether a project may be hidden from the team with this name
     services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
     # The upload rate limit that all meshes share.
     rate_limiter: UploadRateLimiter = field(default_factory=lambda: UploadRateLimiter(None))

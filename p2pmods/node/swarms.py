@@ -570,6 +570,7 @@ class Swarms:
             self._privacy,
             is_public=swarm == PUBLIC_SWARM,
             is_team_module=partial(self.shares_path, swarm),
+            hides_projects=partial(parts.hides_projects, swarm.name),
         )
         policy.paused = self.commands.paused
         config, ports = self._mesh_config(swarm)

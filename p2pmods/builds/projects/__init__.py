@@ -8,4 +8,6 @@ Both add projects to `registry.py`. `follower.py` keeps their needs up to date, 
 working tree and `repository_needs.py` for commits. `used_files.py` records the other files that commands use.
 `inventory.py` knows which needed files the node has, and `reports.py` reports on them. `p2pmods.builds.replication`
 fetches the rest.
+
+`location.py` finds the repository of a project or a command, and `exclusions.py` has the local and the removed ones.
 """

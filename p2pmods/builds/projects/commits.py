@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 MAX_OUTPUT: Final = 2 * MAX_GO_SUM  # bytes of all files that are read from one commit
 _MAX_POINTER_SIZE: Final = 4096  # bytes in a file that names a Git directory
-_REF_FIELDS: Final = ("refname", "objectname", "creatordate:unix", "authoremail", "HEAD", "upstream", "worktreepath")
+_REF_FIELDS: Final = ("refname", "objectname", "creatordate:unix", "authoremail", "HEAD", "upstream")
 _MODULE_FILES: Final = (
     ":(glob)**/*.mod",
     ":(glob)**/*.sum",
@@ -57,12 +57,16 @@ class Repository:
     @classmethod
     def containing(cls, directory: Path) -> Repository | None:
         """Return the working tree that contains `directory`, a real path, or None. Blocks."""
-        for top in (directory, *directory.parents):
-            if os.path.lexists(git_dir := top / ".git"):
-                if pointer := _read_pointer(git_dir):  # a linked worktree or a submodule
-                    git_dir = top / pointer.removeprefix("gitdir: ")
-                return cls(top, git_dir, git_dir / _read_pointer(git_dir / "commondir"))
-        return None
+        tops = (top for top in (directory, *directory.parents) if os.path.lexists(top / ".git"))
+        return next(map(cls.at, tops), None)
+
+    @classmethod
+    def at(cls, top: Path) -> Repository:
+        """Return the working tree whose `.git` is in `top`. Blocks."""
+        git_dir = top / ".git"
+        if pointer := read_pointer(git_dir):  # a linked worktree or a submodule
+            git_dir = top / pointer.removeprefix("gitdir: ")
+        return cls(top, git_dir, git_dir / read_pointer(git_dir / "commondir"))
 
     def watched_files(self, refs: Iterable[str]) -> list[Path]:
         """Return the files and directories of which one changes after a fetch, a commit or a change of branch.
@@ -75,7 +79,8 @@ class Repository:
         return list({*(self.common_dir / name for name in shared), *(self.git_dir / name for name in own)})
 
 
-def _read_pointer(file: Path) -> str:
+def read_pointer(file: Path) -> str:
+    """Return the path in one of Git's small files, or "" if it cannot be read."""
     with suppress(UserError):
         return os.fsdecode(read_bounded(file, _MAX_POINTER_SIZE)).strip().replace("\0", "")
     return ""
@@ -108,8 +113,8 @@ class CommitReader:
         output = await self._git("for-each-ref", f"--format={fields}", "--sort=-version:refname", "--", *places)
         rows = [row for line in os.fsdecode(output).split("\n") if len(row := line.split("\0")) == len(_REF_FIELDS)]
         return [
-            Ref(name, target, int(at[:20]) if at.isdecimal() else 0, author, head == "*", upstream, worktree)
-            for name, target, at, author, head, upstream, worktree in rows
+            Ref(name, target, int(at[:20]) if at.isdecimal() else 0, author, head == "*", upstream)
+            for name, target, at, author, head, upstream in rows
         ]
 
     async def tracked_modules(self, commit: str) -> list[TrackedModule]:

@@ -23,6 +23,7 @@ from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.builds.projects.commits import Repository
+from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.repository_needs import Checkout, RepositoryNeeds
 from p2pmods.builds.projects.required_files import installed_go
@@ -102,6 +103,7 @@ class Follower:
     def check_trees(self) -> None:
         """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely."""
         with self._lock:
+            self._projects.locate_exclusions()
             projects = {project.directory: project for project in self._projects.all()}
             for directory in self._watches.copy().keys() - projects.keys():  # expired or removed
                 del self._watches[directory]
@@ -113,11 +115,11 @@ class Follower:
     def _state(self, project: KnownProject) -> object:
         """Return a value that changes if a command or a timeout has changed what is known about the project."""
         is_missing = project.directory in self._projects.missing
-        return project.build, project.problem, is_missing
+        return project.build, project.problem, project.location, is_missing
 
     def _check(self, project: KnownProject, installed: Callable[[], LocalGo]) -> None:
         directory = project.directory
-        inputs = project.modes, project.settings.toolchain, self._projects.withheld
+        inputs = project.modes, project.settings.toolchain, self._projects.exclusions
         watch = self._watches.get(directory)
         if watch is not None and watch.state == (inputs, self._state(project)) and not watch.has_changed():
             return
@@ -128,9 +130,10 @@ class Follower:
             self._projects.missing.discard(directory)
         else:
             self._projects.missing.add(directory)
-        updated = self._projects.update(directory, tree.needs if tree.exists else None, tree.problem)
+        location = None if checkout is None else checkout.location
+        updated = self._projects.update(directory, tree.needs if tree.exists else None, tree.problem, location)
         watch = _Watch(tree.watched, started, (inputs, self._state(updated or project)), checkout)
-        if tree.problem:
+        if tree.problem or (location is not None and not location.is_known):
             watch.retry_at = time.monotonic() + self._limits.reread_interval
         watch.has_changed()  # This takes the first stamps.
         self._watches[directory] = watch
@@ -144,7 +147,11 @@ class Follower:
             if (repository := Repository.containing(module)) is not None:
                 modules.setdefault(repository, []).append(module)
         environ = BuildMode(toolchain=project.settings.toolchain).environ(self.environ)
-        return Checkout(root, modules, tree.is_vendored, environ, lambda: tree.go or installed())
+        trees = {repository: locate(repository.top) for repository in modules}
+        names = {repository: location.repository for repository, location in trees.items()}
+        # A workspace may use a directory that has a go.mod only in other commits.
+        location = locate(root, tree.builds).including(*(item for item in trees.values() if item.repository))
+        return Checkout(root, modules, location, names, tree.is_vendored, environ, lambda: tree.go or installed())
 
     async def _read_repositories(self) -> None:
         self._is_reading_repositories = True

@@ -41,6 +41,7 @@ from p2pmods.builds.projects.client_process import (
     read_environment,
     read_go_command,
 )
+from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.project_read_threads import ProjectReader
 from p2pmods.builds.projects.registry import BuildSettings, Needs
 from p2pmods.builds.projects.session_stats import SessionStats
@@ -238,6 +239,7 @@ class GoSessions:
             if session is not None:
                 provisional.stats.merge_into(session.stats)
                 provisional.directory = session.directory
+                provisional.location = session.location
                 provisional.private = session.private
             client.access = replace(client.token_access, session=session or run_session, obstacle=obstacle)
             client.identified.set()
@@ -310,6 +312,8 @@ class GoSessions:
             if files is not None and pins is not None:
                 session.pins, session.origin = pins, os.fsencode(files.sums[0]).decode(errors="replace")
                 plan.request_h1 = pins.request_h1
+            if self._used_files.is_recording:
+                session.location = await read(partial(locate, command.directory, [files])) or session.location
         finally:
             has_go_sum.set()
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.

@@ -111,3 +111,10 @@ class DirectoryVisitor:
                 self._deadlines[directory] = time.monotonic() + self._timeout
             with error_boundary("reading a project"):
                 visit(directory)
+
+
+def read_all(directories: Iterable[str], read: Callable[[str], T], timeout: float) -> dict[str, T]:
+    """Return the result of `read` for each directory that responds within `timeout` seconds. Blocks."""
+    results: dict[str, T] = {}
+    DirectoryVisitor(timeout).visit_all(directories, lambda name: results.update({name: read(name)}))
+    return results.copy()

@@ -27,7 +27,7 @@ _TAG: Final = "refs/tags/"
 class Ref(NamedTuple):
     """A branch or a tag. `target` is the ID of its commit or tag object, and `at` is when that was made.
 
-    For a local branch, `upstream` is the ref that it tracks, and `worktree` is where it is checked out, if anywhere.
+    For a local branch, `upstream` is the ref that it tracks.
     """
 
     name: str
@@ -36,7 +36,6 @@ class Ref(NamedTuple):
     author: str = ""
     is_current: bool = False
     upstream: str = ""
-    worktree: str = ""
 
     @property
     def remote(self) -> str:

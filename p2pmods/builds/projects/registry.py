@@ -20,6 +20,9 @@ import structlog
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
+from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path, working_trees
+from p2pmods.builds.projects.project_read_threads import read_all
 from p2pmods.builds.projects.required_files import listed_files
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
@@ -27,6 +30,7 @@ from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import (
     MAX_NAME,
     MAX_NEEDS,
@@ -38,7 +42,7 @@ from p2pmods.protocol.replication.needs import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.go.gomod.h1 import GoSum
@@ -47,6 +51,7 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "projects.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_MODES: Final = 16  # ways of building one project that are remembered
+MAX_TEAMS: Final = 100  # whose private patterns are remembered
 UNREAD: Final = "it has not been read yet"
 _ID_SIZE: Final = 8  # bytes
 _SAVE_INTERVAL: Final = 3600.0  # seconds for which a newer time of use is no reason to write the file
@@ -86,6 +91,14 @@ class BuildSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class Committed:
+    """The `location` that a project had when its commits were read, and the module paths in them by repository."""
+
+    location: Location = UNKNOWN
+    modules: Mapping[str, frozenset[str]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
 class KnownProject:
     """A project, with the `settings` of the command that last used it, at the Unix time `at`.
 
@@ -105,10 +118,17 @@ class KnownProject:
     rest: tuple[Need, ...] = field(default=(), kw_only=True)
     modes: tuple[BuildMode, ...] = field(default=(), kw_only=True)
     problem: str = field(default="", kw_only=True)
+    location: Location = field(default=UNKNOWN, kw_only=True)
+    committed: Committed = field(default_factory=Committed, kw_only=True)
     is_added: bool = False  # by `p2pmods projects add`, so it does not expire
-    is_local: bool = False  # it is not announced to teammates
+    is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(_ID_SIZE))
+
+    @property
+    def whole_location(self) -> Location:
+        """The location of all its needs. Those from commits are read later than those of the working tree."""
+        return self.location.including(self.committed.location) if self.fetched or self.rest else self.location
 
     def needs(self, platforms: Iterable[str] = ()) -> tuple[Need, ...]:
         """Return all files to keep, with its toolchains for each of `platforms` (GOOS-GOARCH) too."""
@@ -120,18 +140,25 @@ class KnownProject:
         return tuple(needs)
 
 
+class _Saved(NamedTuple):
+    """The contents of the file. `teams` has the private patterns of the present and the former teams."""
+
+    projects: Iterable[KnownProject] = ()
+    exclusions: Iterable[Exclusion] = ()
+    teams: Mapping[str, Patterns] = {}
+
+
 class Projects:
     """The known projects. All methods are thread-safe, and may block to read or write the file.
 
     `version` changes whenever the files to keep may have changed. `missing` has the directories that were not found
-    when they were last checked. Once the list has been read, `withheld` has the real paths of the local and the
-    removed projects, of which teammates must learn nothing.
+    when they were last checked. Once the list has been read, `exclusions` has the local and the removed repositories.
     """
 
     def __init__(self, data: Path, clock: Callable[[], float], limits: ProjectLimits) -> None:
         self.version = 0
         self.missing: set[str] = set()
-        self.withheld: frozenset[str] = frozenset()
+        self.exclusions = Exclusions()
         self.platforms: frozenset[str] = frozenset()  # those that teammates use, as GOOS-GOARCH
         self.is_followed = False  # whether a Follower reads the projects' files
         # Called in a worker thread with a project's module versions whenever they have changed.
@@ -141,7 +168,8 @@ class Projects:
         self._clock = clock
         self._lock = threading.RLock()
         self._loaded: dict[str, KnownProject] | None = None  # Oldest first. It is replaced, never changed.
-        self._removed: list[str] = []  # real paths
+        self._teams: Mapping[str, Patterns] = {}
+        self._has_located_exclusions = False
         self._saved_at = 0.0
 
     @property
@@ -149,8 +177,8 @@ class Projects:
         if self._loaded is None:
             with self._lock:
                 if self._loaded is None:
-                    projects, self._removed = _read(self._file)
-                    self.withheld = self._find_withheld(projects)
+                    projects, exclusions, self._teams = _read(self._file)
+                    self.exclusions = Exclusions(exclusions)
                     self._loaded = {project.directory: project for project in projects}
         return self._loaded
 
@@ -160,7 +188,7 @@ class Projects:
 
     def find(self, directory: str) -> KnownProject | None:
         """Return the project in `directory`, under any of its names."""
-        return self._projects.get(self._names.get(_real_path(directory), directory))
+        return self._projects.get(self._names.get(real_path(directory), directory))
 
     def _unexpired(self) -> list[KnownProject]:
         oldest = self._clock() - self._limits.project_ttl
@@ -174,69 +202,155 @@ class Projects:
     def use(
         self, directory: str, settings: BuildSettings, needs: Needs | None = None, mode: BuildMode | None = None
     ) -> None:
-        """Record that a command has used the project in `directory`, unless the user has removed it.
+        """Record that a command has used the project in `directory`, unless the user has removed its repository.
 
         `needs` are what the command found there. A Follower knows better, so they then count only until it has read
         the project.
         """
         if _is_in_module_cache(directory):
             return
-        real = _real_path(directory)
+        real = real_path(directory)
         directory = self._names.get(real, directory)
+        location = _locate_build(directory, mode)
+        self._extend_exclusions(real, location)
         with self._lock:
-            known = self._projects.get(directory) or KnownProject(directory)
-            if real not in self._removed:
+            known = self._located(directory, real, location)
+            if known.is_added or not self.exclusions.removes(location):
                 is_read = self.is_followed and bool(known.listed) and not known.problem
-                self._touch(replace(known, real_path=real), settings, None if is_read else needs, mode)
+                self._touch(known, settings, None if is_read else needs, mode)
 
     def add(
         self, directory: str, settings: BuildSettings, needs: Needs, mode: BuildMode | None = None, *, is_local: bool
     ) -> None:
-        """Add a project at the user's request. A local one stays local until it is removed. Raises UserError."""
+        """Add a project at the user's request, and undo the removal of its repository. Raises UserError.
+
+        A local repository stays local until it is removed.
+        """
         if _is_in_module_cache(directory):
             raise UserError(f"cannot add {directory}: it is in Go's module cache")
-        real = _real_path(directory)
+        real = real_path(directory)
         directory = self._names.get(real, directory)
+        location = _locate_build(directory, mode)
+        self._extend_exclusions(real, location)
+        exclusion = Exclusion(real, is_removed=False).located()
         with self._lock:
-            known = self._projects.get(directory) or KnownProject(directory)
+            known = self._located(directory, real, location)
             if not known.is_added and sum(project.is_added for project in self.all()) >= self._limits.max_projects:
                 raise UserError(f"cannot add more than {self._limits.max_projects} projects\nhint: remove one first")
-            self._removed = [name for name in self._removed if name != real]
-            added = replace(known, real_path=real, is_added=True, is_local=is_local or known.is_local)
-            self._touch(added, settings, needs, mode, must_save=True)
+            if is_local:
+                self.exclusions = self.exclusions.adding(exclusion.at(known.location), self._limits.max_removed)
+            else:
+                self.exclusions = self.exclusions.restoring(exclusion)
+            self._touch(replace(known, is_added=True), settings, needs, mode, must_save=True)
+
+    def _located(self, directory: str, real: str, location: Location) -> KnownProject:
+        """Return the known or a new project, with the `location` of one more command."""
+        if (known := self._projects.get(directory)) is None:
+            return KnownProject(directory, real_path=real, location=location)
+        both = replace(location.after(known.location), is_known=location.is_known and known.location.is_known)
+        return replace(known, real_path=real, location=both)
 
     def remove(self, directory: str) -> bool:
-        """Forget a project, and do not learn of it again. Return whether it was known. Raises UserError."""
+        """Forget the projects of a repository, and do not learn of them again. Raises UserError.
+
+        Return whether there was a project in `directory`.
+        """
         known = self._projects.get(directory)  # Its disk may not respond.
-        real = (known and known.real_path) or _real_path(directory)
+        real = (known and known.real_path) or real_path(directory)
+        if known is None and real not in self._names and not os.path.lexists(real):
+            return False  # A mistyped name must not remove the repository around it.
+        self.locate_exclusions()
+        exclusion = Exclusion(real, is_removed=True)
+        exclusion = self._locate_all([exclusion]).get(exclusion, exclusion)
         with self._lock:
             same = self._projects.keys() & {directory, self._names.get(real)}
-            self._removed = [*(name for name in self._removed if name != real), real][-self._limits.max_removed :]
-            self._loaded = {name: project for name, project in self._projects.items() if name not in same}
+            for name in same:
+                exclusion = exclusion.at(self._projects[str(name)].location)
+            self.exclusions = self.exclusions.adding(exclusion, self._limits.max_removed)
+            new = Exclusions([exclusion])
+            others = (project for name, project in self._projects.items() if name not in same)
+            self._loaded = {project.directory: project for project in others if not new.removes(project.location)}
             self.version += 1
             self._save(must_save=True)
         return bool(same)
 
-    def update(self, directory: str, needs: Needs | None, problem: str = "") -> KnownProject | None:
-        """Replace the needs of a known project's working tree and its `problem`, and return the project.
+    def locate_exclusions(self) -> Exclusions:
+        """Return `exclusions`. The first call finds their repositories, which earlier releases did not save."""
+        if not self._has_located_exclusions:
+            self.all()  # This reads the file.
+            self._replace_exclusions(self._locate_all(self.exclusions.without_repository))
+            self._has_located_exclusions = True
+        return self.exclusions
 
-        None keeps the present needs. With a problem, they are added to instead.
+    def _locate_all(self, exclusions: Iterable[Exclusion]) -> dict[Exclusion, Exclusion]:
+        """Return the result of `located` for the exclusions whose directories respond."""
+        items = {item.directory: item for item in exclusions}
+        found = read_all(items, lambda name: items[name].located(), self._limits.directory_timeout)
+        return {items[name]: located for name, located in found.items()}
+
+    def _extend_exclusions(self, real: str, location: Location) -> None:
+        """Add the repositories of a project to the exclusions that belong to them. This may block indefinitely.
+
+        An excluded directory may be older than its repository, or be a worktree that cannot be read.
+        """
+        exclusions = self.locate_exclusions()
+        found = {item: item.located() for item in exclusions.items if item.directory == real}
+        for repository in location.repositories if exclusions.without_repository else ():
+            trees = tuple(f"{tree}{os.sep}" for tree in working_trees(repository))
+            for item in exclusions.without_repository:
+                if f"{item.directory}{os.sep}".startswith(trees):
+                    found.setdefault(item, replace(item, repository=repository))
+        self._replace_exclusions(found)
+
+    def _replace_exclusions(self, found: Mapping[Exclusion, Exclusion]) -> None:
+        if any(old != new for old, new in found.items()):
+            with self._lock:
+                self.exclusions = Exclusions(found.get(item, item) for item in self.exclusions.items)
+                self.version += 1
+                self._save()
+
+    def remember_teams(self, current: Mapping[str, Patterns]) -> Mapping[str, Patterns]:
+        """Save the private patterns of the `current` teams. Return them, followed by those of the former teams."""
+        with self._lock:
+            self.all()  # This reads the file.
+            former = [(name, patterns) for name, patterns in self._teams.items() if name not in current]
+            before = self._teams
+            self._teams = {name: patterns for name, patterns in (*current.items(), *former[:MAX_TEAMS]) if patterns}
+            if self._teams != before:
+                self._save()
+            return self._teams
+
+    def update(
+        self, directory: str, needs: Needs | None, problem: str = "", location: Location | None = None
+    ) -> KnownProject | None:
+        """Replace the needs of a known project's working tree, its `problem` and its `location`, and return it.
+
+        None keeps the present value. With a problem, the needs and the location are added to instead.
         """
 
         def change(old: KnownProject) -> KnownProject:
             new = _with_earlier(needs, old) if needs is not None and problem else needs
-            return replace(self._with_needs(old, new), problem=problem)
+            changed = replace(self._with_needs(old, new), problem=problem)
+            if location is None:
+                return changed
+            is_complete = location.is_known and not problem
+            return replace(changed, location=location if is_complete else location.after(old.location))
 
+        if location is not None:
+            self._extend_exclusions(real_path(directory), location)
         with self._lock:
             self._change(directory, change)
             return self._projects.get(directory)
 
-    def update_commits(self, directory: str, fetched: tuple[Need, ...], rest: tuple[Need, ...]) -> None:
+    def update_commits(
+        self, directory: str, fetched: tuple[Need, ...], rest: tuple[Need, ...], committed: Committed
+    ) -> None:
         """Replace the needs that a known project has because of its repository."""
 
         def change(old: KnownProject) -> KnownProject:
-            is_same = (old.fetched, old.rest) == (fetched, rest)
-            return old if is_same else replace(old, fetched=self.share(fetched), rest=self.share(rest))
+            if (old.fetched, old.rest, old.committed) == (fetched, rest, committed):
+                return old
+            return replace(old, fetched=self.share(fetched), rest=self.share(rest), committed=committed)
 
         self._change(directory, change)
 
@@ -255,17 +369,16 @@ class Projects:
         known = {need: need for need in chain(*lists.values())}
         return tuple(known.get(need, need) for need in needs)
 
-    def is_withheld(self, directory: str) -> bool:
-        """Return whether the innermost project around the real path `directory` is local or has been removed."""
-        names = self._names
-        path = Path(os.path.normcase(directory))
-        for name in map(str, (path, *path.parents)):
-            if name in self.withheld or name in names:
-                return name in self.withheld
-        return False
-
-    def _find_withheld(self, projects: Iterable[KnownProject]) -> frozenset[str]:
-        return frozenset([*self._removed, *(project.real_path for project in projects if project.is_local)])
+    def _apply_exclusions(self) -> None:
+        """Forget the projects that turn out to be in a removed repository, and set `is_local` of the others."""
+        projects = {}
+        for name, project in self._projects.items():
+            if project.is_added or not self.exclusions.removes(project.location):
+                is_local = project.real_path in self.exclusions.places or self.exclusions.covers(
+                    project.whole_location
+                )
+                projects[name] = project if project.is_local == is_local else replace(project, is_local=is_local)
+        self._loaded = projects
 
     def set_platforms(self, platforms: frozenset[str]) -> None:
         if platforms != self.platforms:
@@ -334,10 +447,12 @@ class Projects:
             self.on_changed(need.key.module for need in new.build if need.is_zip)
 
     def _save(self, *, must_save: bool = False) -> None:
-        self.withheld = self._find_withheld(self._projects.values())
+        self._apply_exclusions()
         self._saved_at = self._clock()
         try:
-            write_private_json(self._file, _to_json(self._projects.values(), self._removed))
+            write_private_json(
+                self._file, _to_json(_Saved(self._projects.values(), self.exclusions.items, self._teams))
+            )
         except OSError as error:
             if must_save:
                 raise UserError(f"cannot write {self._file}: {error.strerror or error}") from error
@@ -350,22 +465,23 @@ def _with_earlier(needs: Needs, project: KnownProject) -> Needs:
     return both if len(both.listed) < MAX_NEEDS else needs
 
 
-def _real_path(directory: str) -> str:
-    with suppress(OSError, ValueError):
-        return os.path.normcase(os.path.realpath(directory))
-    return directory
+def _locate_build(directory: str, mode: BuildMode | None) -> Location:
+    try:
+        return locate(directory, [(mode or BuildMode()).find_files(Path(directory))])
+    except (UserError, OSError, ValueError):
+        return locate(directory).including(UNKNOWN)
 
 
 def _is_in_module_cache(directory: str) -> bool:
     """Return whether `directory` is in a module that `go` has extracted into any module cache."""
-    path = Path(_real_path(directory))
+    path = Path(real_path(directory))
     return any(map(_EXTRACTED_MODULE.fullmatch, path.parts)) and any(
         os.path.isdir(parent / "cache" / "download")  # noqa: PTH112  # Path.is_dir raises some errors.
         for parent in path.parents
     )
 
 
-def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, Any]:
+def _to_json(saved: _Saved) -> dict[str, Any]:
     numbers: dict[Need, int] = {}
     rests: dict[tuple[Need, ...], int] = {}  # The projects in one repository have the same one.
     encoded = [
@@ -382,33 +498,44 @@ def _to_json(projects: Iterable[KnownProject], removed: list[str]) -> dict[str, 
             "modes": [mode.to_json() for mode in project.modes],
             "problem": project.problem,
             "rest": rests.setdefault(project.rest, len(rests)),
+            "location": project.location.to_json(),
+            "committed_location": project.committed.location.to_json(),
+            "committed_modules": {name: sorted(paths) for name, paths in project.committed.modules.items()},
         }
-        for project in projects
+        for project in saved.projects
     ]
     encoded_rests = [encode_numbers(rest, numbers) for rest in rests]
-    return {"projects": encoded, "rests": encoded_rests, "needs": encode_needs(numbers), "removed": removed}
+    return {
+        "projects": encoded,
+        "rests": encoded_rests,
+        "needs": encode_needs(numbers),
+        "removed": [item.directory for item in saved.exclusions if item.is_removed],  # for earlier releases
+        "exclusions": [item.to_json() for item in saved.exclusions],
+        "teams": {name: str(patterns) for name, patterns in saved.teams.items()},
+    }
 
 
-def _read(file: Path) -> tuple[list[KnownProject], list[str]]:
-    """Return the saved projects and the removed directories, or none if the file is missing or damaged."""
+def _read(file: Path) -> _Saved:
+    """Return the file's contents, which are empty if it is missing or damaged."""
     try:
-        return read_json(file, MAX_FILE_SIZE, _parse) or ([], [])
+        return read_json(file, MAX_FILE_SIZE, _parse) or _Saved()
     except BrokenFile as error:
         log.warning("failed to read the project list; starting a new one", reason=str(error))
         with suppress(OSError):
             error.back_up()
-        return [], []
+        return _Saved()
 
 
-def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
+def _parse(saved: Any) -> _Saved:
     if isinstance(saved, list):
-        return list(map(_parse_first_format, saved)), []
+        return _Saved(list(map(_parse_first_format, saved)))
     needs = list(map(parse_need, saved["needs"]))
     rests = [decode_numbers(text, needs) for text in saved.get("rests", ())]
 
     def parse_project(item: Any) -> KnownProject:
         listed, build, fetched = (decode_numbers(item[name], needs) for name in _NEED_LISTS)
         plain = BuildMode(toolchain=str(item["toolchain"]), at=float(item["at"]))
+        modules = {name: frozenset(map(str, paths)) for name, paths in item.get("committed_modules", {}).items()}
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
@@ -423,9 +550,17 @@ def _parse(saved: Any) -> tuple[list[KnownProject], list[str]]:
             rest=rests[item["rest"]] if "rest" in item else (),
             modes=tuple(map(BuildMode.from_json, item.get("modes", ()))) or (plain,),
             problem=str(item.get("problem", "")),
+            location=Location.from_json(item.get("location")),
+            committed=Committed(Location.from_json(item.get("committed_location")), modules),
         )
 
-    return list(map(parse_project, saved["projects"])), list(map(str, saved["removed"]))
+    projects = list(map(parse_project, saved["projects"]))
+    if "exclusions" in saved:
+        exclusions = list(map(Exclusion.from_json, saved["exclusions"]))
+    else:
+        exclusions = [Exclusion(str(name), is_removed=True) for name in saved["removed"]]
+        exclusions += [Exclusion(project.real_path, is_removed=False) for project in projects if project.is_local]
+    return _Saved(projects, exclusions, {name: Patterns(str(text)) for name, text in saved.get("teams", {}).items()})
 
 
 def _parse_first_format(item: Any) -> KnownProject:

@@ -11,6 +11,8 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -18,8 +20,9 @@ import trio
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.builds.projects.commits import CommitReader
+from p2pmods.builds.projects.location import module_paths
 from p2pmods.builds.projects.refs import next_to_merge, worth_keeping
-from p2pmods.builds.projects.registry import Needs
+from p2pmods.builds.projects.registry import Committed, Needs
 from p2pmods.builds.projects.required_files import toolchain_for
 from p2pmods.go.gocmd.project import load_go_sum, without_replaced
 from p2pmods.go.gomod.modfile import parse_go_mod
@@ -27,10 +30,10 @@ from p2pmods.protocol.replication.needs import MAX_NEEDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from pathlib import Path
 
     from p2pmods.builds.projects.commits import Repository, TrackedModule
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.location import Location
     from p2pmods.builds.projects.refs import Ref
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
@@ -50,6 +53,8 @@ class Checkout:
 
     root: Path
     modules: Mapping[Repository, Sequence[Path]]
+    location: Location
+    names: Mapping[Repository, str]  # as in `location`
     is_vendored: bool
     environ: Mapping[str, str]
     local_go: Callable[[], LocalGo]
@@ -57,11 +62,12 @@ class Checkout:
 
 @dataclass(slots=True)
 class _Cache:
-    """The modules `tracked` at each chosen ref of one repository, and the `rest` that was computed from `inputs`."""
+    """The modules `tracked` at each chosen ref of one repository, and the `rest` and module `paths` for `inputs`."""
 
     tracked: dict[str, list[TrackedModule]] = field(default_factory=dict)
     inputs: int | None = None
     rest: tuple[Need, ...] = ()
+    paths: frozenset[str] = frozenset()
 
 
 class RepositoryNeeds:
@@ -82,15 +88,19 @@ class RepositoryNeeds:
         watched: list[Path] = []
         fetched: list[Need] = []
         rest: list[Need] = []
+        paths: dict[str, frozenset[str]] = {}
+        location = checkout.location
         for repository, cache in self._caches_for(project, checkout).items():
             reader = CommitReader(repository, self._environ, self._limits.read_timeout)
             refs: list[Ref] = []
             chosen: list[Ref] = []
             try:
                 refs = await reader.refs()
-                chosen = await trio.to_thread.run_sync(self._choose_refs, project, refs)
+                chosen = await trio.to_thread.run_sync(partial(worth_keeping, refs, now=time.time()))
                 fetched += await _read_fetched(reader, next_to_merge(refs), checkout, problems)
                 rest += await self._read_rest(reader, cache, chosen, project, checkout)
+                name = checkout.names[repository] or project.real_path
+                paths[name] = cache.paths.union(paths.get(name, ()))
             except UserError as error:
                 problems.append(error)
                 rest += project.rest
@@ -99,11 +109,14 @@ class RepositoryNeeds:
             watched += repository.watched_files([*remotes, *(ref.name for ref in (*chosen, *next_to_merge(refs)))])
         if len(problems) > problems_before:
             fetched += project.fetched
+            location = location.after(project.committed.location)
+            paths = {**project.committed.modules, **paths}
         await trio.to_thread.run_sync(
             self._projects.update_commits,
             project.directory,
             tuple(dict.fromkeys(fetched))[:MAX_NEEDS],
             tuple(dict.fromkeys(rest))[:MAX_REST],
+            Committed(location, paths),
         )
         return watched
 
@@ -115,13 +128,13 @@ class RepositoryNeeds:
         self._caches[project.directory] = caches
         return caches
 
-    def _is_allowed(self, project: KnownProject, directory: str) -> bool:
-        """Return whether the project's needs may include those of `directory`, which teammates would learn of."""
-        return project.is_local or not self._projects.is_withheld(directory)
+    def _is_allowed(self, project: KnownProject, top: Path, directory: str) -> bool:
+        """Return whether the project's needs may include those of a tracked directory.
 
-    def _choose_refs(self, project: KnownProject, refs: Sequence[Ref]) -> list[Ref]:
-        allowed = [ref for ref in refs if not ref.worktree or self._is_allowed(project, ref.worktree)]
-        return worth_keeping(allowed, now=time.time())
+        The user may have excluded the directory while it was a repository of its own.
+        """
+        names = (os.path.normcase(top / name) for name in (Path(directory), *Path(directory).parents))
+        return project.is_local or self._projects.exclusions.places.isdisjoint(names)
 
     async def _read_rest(
         self, reader: CommitReader, cache: _Cache, refs: Sequence[Ref], project: KnownProject, checkout: Checkout
@@ -141,6 +154,7 @@ class RepositoryNeeds:
             for start in range(0, len(modules), _BATCH_SIZE):
                 await collector.read(reader, modules[start : start + _BATCH_SIZE])
             cache.rest = await trio.to_thread.run_sync(self._projects.share, collector.needs())
+            cache.paths = frozenset(collector.paths)
             cache.inputs = inputs
         return cache.rest
 
@@ -150,7 +164,7 @@ class RepositoryNeeds:
         """Return the modules to read in order of priority: first those that the user builds, at all refs."""
         modules = dict.fromkeys(module for modules in tracked.values() for module in modules)
         paths = {name: os.path.normcase(top / name) for name in {module.directory for module in modules}}
-        allowed = {name for name, path in paths.items() if self._is_allowed(project, path)}
+        allowed = {name for name in paths if self._is_allowed(project, top, name)}
         built = {known.real_path for known in self._projects.all()}
         chosen = [module for module in modules if module.directory in allowed]
         return sorted(chosen, key=lambda module: paths[module.directory] not in built)[:MAX_MODULES]
@@ -178,6 +192,7 @@ class _Collector:
     """Collects the needs of many modules. They have most lines of go.sum in common, so each line is parsed once."""
 
     def __init__(self, checkout: Checkout) -> None:
+        self.paths: set[str] = set()  # of the modules themselves
         self._checkout = checkout
         self._lines: set[bytes] = set()
         self._needs: dict[Need, bool] = {}  # whether a build reads each
@@ -205,6 +220,7 @@ class _Collector:
             stop_if_cancelled()
             lines = [line for line in blobs.get(module.sum_blob, b"").split(b"\n") if line not in self._lines]
             files = {"go.mod": blobs.get(module.mod_blob, b""), "go.sum": b"\n".join(lines)}
+            self.paths |= module_paths(files["go.mod"])
             with suppress(UserError):
                 listed, build = _needs_in(files, self._checkout)
                 self._needs |= {need: False for need in listed if need not in self._needs}

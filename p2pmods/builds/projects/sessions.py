@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from p2pmods.base.errors import HashMismatch
+from p2pmods.builds.projects.location import UNKNOWN, Location
 from p2pmods.builds.projects.session_stats import SessionStats
 from p2pmods.config.tokens import API_TOKEN_NAME
 
@@ -48,6 +49,7 @@ class Session:
     pins: GoSum | None = None
     origin: str = ""  # the file name of `pins`, for messages and evidence
     directory: str = ""  # the real path of the directory in which an identified `go` command runs
+    location: Location = UNKNOWN
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
     has_environment: bool = False  # the node has read the environment of this `go` command
     is_offline: bool = False  # treat the node as offline for this command

@@ -2,14 +2,14 @@
 
 A working day needs more than the projects' go.sum files list: tools, for example, and the metadata that
 `go list -m all` reads. A central proxy would have those, so the team keeps them too. They are recorded by the
-directory of their command, so that they are forgotten if the user makes that project local or removes it.
+location of their command, so that they are forgotten if the user makes that repository local or removes it.
 """
 
 from __future__ import annotations
 
 import math
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,7 +19,9 @@ import trio
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.builds.projects.location import UNKNOWN, Location, locate
 from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
+from p2pmods.builds.projects.project_read_threads import read_all
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.go.gomod.module import FileKey, FileKind
@@ -51,6 +53,7 @@ class Caller:
 
     directory: str = ""
     private: tuple[PrivateLists, ...] = ()
+    location: Location = UNKNOWN
 
 
 @lru_cache(256)
@@ -82,7 +85,7 @@ class UsedFiles:
         self._limits = limits
         self._updating = trio.Lock()
         self._seen: dict[str, KnownProject] = {}
-        self._withheld: frozenset[str] = frozenset()
+        self._exclusions = projects.exclusions
         self._days: Mapping[tuple[Caller, Need], int] | None = None  # It is replaced, never changed.
         self._served: dict[Session | None, dict[FileKey, str | None]] = {}
         self._tools: BoundedDict[Session, tuple[list[str], float]] = BoundedDict(MAX_RUNNING_TOOLS)
@@ -112,19 +115,15 @@ class UsedFiles:
         return {need.name for _, need in await trio.to_thread.run_sync(self._recent)}
 
     def _recent(self) -> list[tuple[Caller, Need]]:
-        self._projects.all()  # This reads which projects are withheld.
         days = self._still_valid(self._load())
         return sorted(days, key=lambda use: -days[use])
 
     def _still_valid(self, days: Mapping[tuple[Caller, Need], int]) -> dict[tuple[Caller, Need], int]:
         oldest = _day(self._clock() - self._limits.project_ttl)
-        allowed = set(filter(self._may_announce, {caller for caller, _ in days}))
+        exclusions = self._projects.locate_exclusions()
+        callers = {caller for caller, _ in days}
+        allowed = {caller for caller in callers if not exclusions.may_cover(caller.location)}
         return {use: day for use, day in days.items() if day >= oldest and use[0] in allowed}
-
-    def _may_announce(self, caller: Caller) -> bool:
-        if not caller.directory:  # It may have been any project's command, for example in a container.
-            return not self._projects.withheld
-        return not self._projects.is_withheld(caller.directory)
 
     async def run(self) -> None:
         """Save what is recorded, until canceled."""
@@ -139,8 +138,8 @@ class UsedFiles:
         tools = self._take_finished_tools()
         before, self._seen = self._seen, {project.directory: project for project in self._projects.all()}
         built = [project for name, project in self._seen.items() if before.get(name) is not project]
-        withheld, self._withheld = self._withheld, self._projects.withheld
-        has_news = served or tools or built or withheld != self._withheld
+        exclusions, self._exclusions = self._exclusions, self._projects.exclusions
+        has_news = served or tools or built or exclusions is not self._exclusions
         async with self._updating:
             if has_news and self.is_recording:
                 await trio.to_thread.run_sync(self._add, served, tools, built)
@@ -170,7 +169,7 @@ class UsedFiles:
                 if (tool := find_tool(cache, target)) and self._is_first_walk((caller, tool), today):
                     new |= {(caller, need): today for need in _cached(cache, tool_files(cache, tool))}
             for project in built:
-                caller = _interned(Caller(project.real_path, project.settings.private))
+                caller = _interned(Caller(project.real_path, project.settings.private, project.location))
                 if self._is_first_walk((caller, hash(project.build)), day := _day(project.at)):
                     new |= {(caller, need): day for need in _graph_of_project(cache, project)}
         days = self._load()
@@ -186,13 +185,20 @@ class UsedFiles:
     def _load(self) -> Mapping[tuple[Caller, Need], int]:
         if self._days is None:
             try:
-                self._days = read_json(self._file, MAX_FILE_SIZE, _parse) or {}
+                self._days = self._with_locations(read_json(self._file, MAX_FILE_SIZE, _parse) or {})
             except BrokenFile as error:
                 log.warning("failed to read the list of used modules; starting a new one", reason=str(error))
                 with suppress(OSError):
                     error.back_up()
                 self._days = {}
         return self._days
+
+    def _with_locations(self, days: Mapping[tuple[Caller, Need], int]) -> dict[tuple[Caller, Need], int]:
+        """Add the locations that an earlier release did not save."""
+        callers = {caller for caller, _ in days if caller.directory and caller.location is UNKNOWN}
+        found = read_all({caller.directory for caller in callers}, locate, self._limits.directory_timeout)
+        located = {caller: replace(caller, location=found.get(caller.directory, UNKNOWN)) for caller in callers}
+        return {(located.get(caller, caller), need): day for (caller, need), day in days.items()}
 
     def _save(self, days: Mapping[tuple[Caller, Need], int]) -> None:
         newest = sorted(days.items(), key=lambda item: item[1])[-MAX_FILES:]
@@ -210,7 +216,9 @@ def _day(at: float) -> int:
 
 
 def _caller(session: Session | None) -> Caller:
-    return _interned(Caller() if session is None else Caller(session.directory, without_goproxy(session.private)))
+    if session is None:  # It may have been any project's command, for example in a container.
+        return _interned(Caller())
+    return _interned(Caller(session.directory, without_goproxy(session.private), session.location))
 
 
 def _need(key: FileKey, h1: str | None) -> Need:
@@ -238,6 +246,7 @@ def _to_json(days: Mapping[tuple[Caller, Need], int]) -> list[dict[str, Any]]:
         {
             "directory": caller.directory,
             "private": encode_lists(caller.private),
+            "location": caller.location.to_json(),
             "days": used,
         }
         for caller, used in files.items()
@@ -247,6 +256,8 @@ def _to_json(days: Mapping[tuple[Caller, Need], int]) -> list[dict[str, Any]]:
 def _parse(saved: Any) -> dict[tuple[Caller, Need], int]:
     days = {}
     for item in saved:
-        caller = Caller(str(item["directory"]), decode_lists(item["private"]))
+        caller = Caller(
+            str(item["directory"]), decode_lists(item["private"]), Location.from_json(item.get("location"))
+        )
         days.update({(caller, parse_need(line)): int(day) for line, day in item["days"].items()})
     return days

@@ -38,6 +38,7 @@ class WorkingTree:
     problem: str = ""
     is_vendored: bool = True  # in every mode
     modules: list[Path] = field(default_factory=list)  # the directories of its main modules
+    builds: set[GoFiles] = field(default_factory=set)  # the files of each mode
     go: LocalGo | None = None  # the `go` command that built it last
 
 
@@ -58,6 +59,7 @@ def read_working_tree(
             _watch(tree, directory, mode)
             if (files := mode.find_files(directory)) is None:
                 return
+            tree.builds.add(files)
             tree.is_vendored &= files.is_vendored
             tree.modules += [directory] if files.work is None else used_directories(files.work)
             project = read(files)

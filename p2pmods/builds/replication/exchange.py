@@ -103,10 +103,12 @@ class CatalogExchange:
                 if old is not None and old.mesh is mesh:
                     teams[name] = old
                 elif old is not None and _is_same_team(old.mesh, mesh):
-                    teams[name] = Team(mesh, old.catalogs)
+                    teams[name] = Team(mesh, old.catalogs, is_outdated=old.is_outdated)
                 else:
                     catalogs = await trio.to_thread.run_sync(read_catalogs, self._data, mesh.swarm)
-                    teams[name] = Team(mesh, catalogs, catalogs.cursor.position)
+                    teams[name] = Team(
+                        mesh, catalogs, catalogs.cursor.position, is_outdated=mesh.node_id in catalogs.members
+                    )
             self.teams = teams
 
     async def _team_of(self, mesh: Mesh) -> Team | None:
@@ -132,7 +134,7 @@ class CatalogExchange:
     async def _notify_neighbors(self, team: Team) -> None:
         """Notify the neighbors that have not heard of the latest change, or that have just come online."""
         mesh, cursor, now = team.mesh, team.catalogs.cursor, trio.current_time()
-        if not team.catalogs.members:
+        if not team.catalogs.members or team.is_outdated:
             return
         online = mesh.lookups.online
         team.neighbors = {node: known for node, known in team.neighbors.items() if node in online}

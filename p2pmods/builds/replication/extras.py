@@ -7,8 +7,9 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
+    from p2pmods.builds.projects.location import Location
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.config.privacy import Privacy
@@ -35,19 +36,23 @@ def is_hidden(path: str, private: Iterable[PrivateLists], privacy: Privacy) -> b
 
 @dataclass(frozen=True, slots=True)
 class Extras:
-    """Lists the extra files, the most important first, without those that `is_hidden`. The methods block."""
+    """Lists the extra files, the most important first, without those that `is_hidden`.
+
+    The methods block. They list only the files from the locations that `is_included` accepts.
+    """
 
     projects: Projects
     used_files: UsedFiles
     privacy: Privacy
 
-    def used(self) -> list[Need]:
+    def used(self, is_included: Callable[[Location], bool] = lambda _: True) -> list[Need]:
         """Return the files that `go` commands have used recently. A private one is of no use without its hash."""
         hides = cache(partial(is_hidden, privacy=self.privacy))
-        needs = (need for caller, need in self.used_files.recent() if not hides(need.path, caller.private))
+        uses = ((caller, need) for caller, need in self.used_files.recent() if is_included(caller.location))
+        needs = (need for caller, need in uses if not hides(need.path, caller.private))
         return [need for need in dict.fromkeys(needs) if need.h1 or self.privacy.may_tell_peers(need.path)]
 
-    def of_repositories(self, *, with_local: bool) -> list[Need]:
+    def of_repositories(self, is_included: Callable[[Location], bool] = lambda _: True) -> list[Need]:
         """Return the files for the rest of the projects' repositories.
 
         The patterns of all projects apply, because one repository can contain several of them.
@@ -55,5 +60,5 @@ class Extras:
         projects = self.projects.all()
         private = {lists for project in projects for lists in project.settings.private}
         hides = cache(partial(is_hidden, private=private, privacy=self.privacy))
-        needs = (need for project in projects if with_local or not project.is_local for need in project.rest)
+        needs = (need for project in projects if is_included(project.whole_location) for need in project.rest)
         return [need for need in dict.fromkeys(needs) if not hides(need.path)]

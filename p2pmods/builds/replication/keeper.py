@@ -178,7 +178,7 @@ class Keeper:
         """Return the extra files to fetch, and set the allowances. `kept` has the projects' files. Blocks."""
         missing: dict[FileKey, _Missing] = {}
         allowance: dict[Demand, float] = {}
-        kinds = {Demand.USED: self._extras.used(), Demand.REPOSITORY: self._extras.of_repositories(with_local=True)}
+        kinds = {Demand.USED: self._extras.used(), Demand.REPOSITORY: self._extras.of_repositories()}
         for demand, needs in kinds.items():
             extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
             kept = kept | extra

@@ -8,6 +8,7 @@ from functools import cache, cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from p2pmods.builds.replication.audience import Audience
 from p2pmods.builds.replication.extras import is_hidden
 from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
 from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping, Sequence
 
     from p2pmods.base.reports.projects import CopiesReport
+    from p2pmods.builds.projects.follower import Follower
     from p2pmods.builds.projects.inventory import Inventory, KeptFile
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.replication.extras import Extras
@@ -128,6 +130,7 @@ class Planner:
     """Makes plans. `budget` returns the bytes that this machine's and its teammates' files may take."""
 
     projects: Projects
+    follower: Follower
     extras: Extras
     inventory: Inventory
     store: Store
@@ -139,19 +142,21 @@ class Planner:
     def plan(self, teams: Sequence[TeamView]) -> Plan:
         """Return the plan for these teams. Raises StoreError."""
         plan = Plan()
+        if any(team.role.announces for team in teams) and self.projects.locate_exclusions().items:
+            self.follower.check_trees()  # This may show that a project belongs to an excluded repository.
         projects = [(project, project.needs(self.projects.platforms)) for project in self.projects.all()]
         wanted = {
             Demand.OWN: list({need for _, needs in projects for need in needs}),
             Demand.USED: self.extras.used(),
-            Demand.REPOSITORY: self.extras.of_repositories(with_local=True),
+            Demand.REPOSITORY: self.extras.of_repositories(),
         }
         announced = sum(len(item.needs) for team in teams for item in team.sets.values())
         self.inventory.trim(sum(map(len, wanted.values())) + announced)
         own = {demand: self.inventory.find(needs) for demand, needs in wanted.items()}
         files = {need: file for found in own.values() for need, file in found.items()}
-        extras = {USED: wanted[Demand.USED], REPOSITORIES: self.extras.of_repositories(with_local=False)}
+        audience = Audience(self.projects, self.privacy.shared)
         for team in teams:
-            sets = self._announce(plan, team, projects, extras, files) if team.role.announces else {}
+            sets = self._announce(plan, team, projects, audience, files) if team.role.announces else {}
             plan.announced[team.name] = sets
             plan.complete[team.name] = list(sets.values())
         self._place(plan, teams, own)
@@ -164,11 +169,13 @@ class Planner:
         plan: Plan,
         team: TeamView,
         projects: Sequence[tuple[KnownProject, Sequence[Need]]],
-        extras: Mapping[bytes, Sequence[Need]],
+        audience: Audience,
         own: Mapping[Need, KeptFile],
     ) -> dict[bytes, ProjectSet]:
         entry_for = cache(partial(self._entry, team, own))
-        shared = [(project, needs) for project, needs in projects if not project.is_local]
+        is_included = cache(partial(audience.includes, team.name))
+        shared = [(project, needs) for project, needs in projects if is_included(project.whole_location)]
+        extras = {USED: self.extras.used(is_included), REPOSITORIES: self.extras.of_repositories(is_included)}
         sets = {PUBLISHED: self._published(team)}
         partial_ids = set()
         for project, needs in shared:

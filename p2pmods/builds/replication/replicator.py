@@ -92,10 +92,13 @@ class Replicator:
     async def announce(self) -> None:
         """Make a new plan, and announce it, whenever one of its inputs has changed. Runs until canceled."""
         state: object = None
+        exclusions = None
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
             if state != self._state():
-                await self._gate.wait_idle()
+                if exclusions is self._planner.projects.exclusions:  # A withdrawal does not wait for a build.
+                    await self._gate.wait_idle()
+                exclusions = self._planner.projects.exclusions
                 with suppress(StoreError):  # The disk check reports it.
                     current = self._state()
                     await self._replan()
@@ -133,6 +136,7 @@ class Replicator:
                 )
                 sets, complete = plan.announced[view.name], plan.complete[view.name]
                 team.catalogs.announce(self._key(), view.tag, platform[:32], sets, complete, now=time.time())
+            team.is_outdated = False
         await trio.to_thread.run_sync(evict_private_copies, self._planner, before, plan)
 
     def _view(self, team: Team) -> TeamView:

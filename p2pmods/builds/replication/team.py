@@ -47,11 +47,15 @@ class Neighbor:
 
 @dataclass(eq=False, slots=True)
 class Team:
-    """A team's catalogs, and the mesh of its current secret. `saved` is the log position that is on disk."""
+    """A team's catalogs, and the mesh of its current secret. `saved` is the log position that is on disk.
+
+    If it `is_outdated`, this node's own catalog is from before its start, and may list a project that is local now.
+    """
 
     mesh: Mesh
     catalogs: Catalogs
     saved: int = 0
+    is_outdated: bool = False
     neighbors: dict[str, Neighbor] = field(default_factory=dict)
 
     @property

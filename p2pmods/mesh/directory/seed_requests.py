@@ -3,6 +3,9 @@
 Each file is offered once, to at most two seeds, which are chosen by rendezvous hashing. Files from more than a day
 before the node started are not offered, so that no inventory of the cache crosses the network. In the public swarm,
 anyone can claim to be a seed, so only seeds on a private network are used.
+
+A download does not show which project it is for. So nothing is offered in a team from which a project may be hidden,
+and its seeds copy only the files that this node announces.
 """
 
 from __future__ import annotations
@@ -164,6 +167,8 @@ class SeedRequests:
                 ends.append(end)
             if len(names) == MAX_REPLICATE_FILES:
                 break
+        if names and not await self._policy.may_tell_seeds():
+            names = []
         accepted = await self._offer(node, names) if names else 0
         if accepted == len(names):
             self._offered_up_to[node] = end

@@ -8,7 +8,7 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.registry import FILE_NAME, MAX_MODES, BuildSettings, Needs, Projects
+from p2pmods.builds.projects.registry import FILE_NAME, MAX_MODES, BuildSettings, Committed, Needs, Projects
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.module import ModuleVersion
@@ -97,7 +97,9 @@ def test_everything_survives_a_restart_except_the_proxy_that_may_have_a_password
     private = PrivateLists(*[Patterns("corp.example")] * 3, is_explicit=True, goproxy="https://me:secret@proxy")
     machine.projects.add(machine.path("shop"), BuildSettings((private,), "go1.30.0"), NEEDS, is_local=True)
     fetched, rest = Need("example.org/new@v1.0.0.mod"), Need("example.org/old@v1.0.0.mod")
-    machine.projects.update_commits(machine.path("shop"), (fetched,), (rest,))
+    machine.projects.update_commits(
+        machine.path("shop"), (fetched,), (rest,), Committed(modules={"shop": frozenset("a")})
+    )
     before = machine.projects.all()
     assert machine.restart().all() == before
     assert "secret" not in (machine.home / FILE_NAME).read_text()

@@ -7,7 +7,6 @@ import shutil
 import subprocess
 
 import pytest
-import trio
 
 from p2pmods.builds.projects import refs, repository_needs
 from p2pmods.builds.projects.refs import Ref, worth_keeping
@@ -86,20 +85,14 @@ async def test_needs_stay_while_the_repository_cannot_be_read(desk):
     assert await desk.versions("rest") == [1, 2]
 
 
-@pytest.mark.parametrize("how", ["local", "removed"])
-@pytest.mark.parametrize("where", ["clone/secret", "worktree"])
-async def test_local_or_removed_project_is_not_part_of_another_projects_repository(desk, how, where):
+async def test_local_repository_stays_out_of_the_one_that_absorbs_it(desk):
     desk.start(module(1))
-    git(desk.clone, "worktree", "add", "-q", "../worktree")
-    secret = write_files(desk.home / where, module(2))
+    secret = write_files(desk.clone / "secret", module(2))
+    git(secret, "init", "-q")
+    desk.projects.add(str(secret), BuildSettings(), Needs(), is_local=True)
+    (secret / ".git").rename(desk.home / "history")
     git(secret, "add", ".")
     git(secret, "commit", "-q", "-m", "secret")
-    await trio.sleep(0.1)
-    assert await desk.versions("rest") == [1, 2]
-    if how == "local":
-        desk.projects.add(str(secret), BuildSettings(), Needs(), is_local=True)
-    else:
-        desk.projects.remove(str(secret))
     desk.projects.use(str(desk.clone), BuildSettings())
     assert await desk.versions("rest") == [1]
 

@@ -10,6 +10,7 @@ import trio
 
 from p2pmods.builds.projects import used_files
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.registry import BuildSettings, Needs, Projects
 from p2pmods.builds.projects.sessions import Session
 from p2pmods.builds.projects.used_files import UsedFiles
@@ -36,11 +37,13 @@ class Laptop:
         self.used.is_wanted = lambda: True
 
     def path(self, name):
+        (self.data / name).mkdir(parents=True, exist_ok=True)
         return os.path.normcase(os.path.realpath(self.data / name))
 
     async def serve(self, number, directory, private=()):
         key = FileKey(ModuleVersion("example.org/lib", f"v1.{number}.0"), FileKind.ZIP)
-        session = Session(directory=self.path(directory), private=private) if directory else None
+        path = self.path(directory)
+        session = Session(directory=path, location=locate(path), private=private) if directory else None
         self.used.record_file(session, FetchResult(key, SourceKind.STORE, 1, "", H1, True, True, b"", None))
         await self.used.update()
 
@@ -89,7 +92,7 @@ async def test_nothing_is_recorded_without_consent(tmp_path):
     laptop.used.is_wanted = lambda: False
     await laptop.serve(1, "shop")
     laptop.used.is_wanted = lambda: True
-    assert (laptop.announced(), list(tmp_path.iterdir())) == (set(), [])
+    assert (laptop.announced(), list(tmp_path.glob("*.json"))) == (set(), [])
 
 
 async def test_oldest_uses_are_forgotten_beyond_the_limit(tmp_path, monkeypatch):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 import pytest
 
+from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.replication import replicator
 from p2pmods.builds.replication.exchange import CatalogExchange
 from p2pmods.config.values import DiskLimit
@@ -13,7 +15,7 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.mesh.team.roster import catalogs_path
 from p2pmods.protocol.transfer.survey_messages import Survey
-from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.builds.replication.test_keeper import GADGET, has, wait_kept
 from tests.mesh.team.test_secret_rotation import team_mesh
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
@@ -207,6 +209,40 @@ async def test_machine_keeps_only_what_its_user_has_agreed_to(world, cluster, se
     if settings.get("team", TEAM) is TEAM:
         assert f"{GADGET}.zip" not in announced(ann)
     assert (await ann.status())["projects"]["min_copies"] == 2
+
+
+async def test_seed_gets_the_downloads_of_an_announced_project_but_not_of_a_local_one(world, cluster):
+    world.publish()
+    world.publish(GADGET)
+    seed = await start(cluster, "seed", seed=True)
+    ann = await start(cluster, "ann", seed)
+    await add_project(world, ann, GADGET, name="prototype", local=True)
+    await wait_until(lambda: has(ann, GADGET))
+    await ann.wait_proven()
+    await add_project(world, ann, WIDGET)
+    await wait_copies(ann, 2)
+    assert not has(seed, GADGET)
+
+
+async def test_project_that_was_removed_while_the_node_was_stopped_is_not_sent_again(
+    world, cluster, sent, monkeypatch
+):
+    world.publish()
+    ann = await start(cluster, "ann")
+    shop = await add_project(world, ann, WIDGET)
+    data = ann.node.config.data
+    saved = catalogs_path(data, TEAM.name)
+    await wait_until(lambda: saved.exists() and f"{WIDGET}.zip" in saved.read_text())
+    await cluster.stop(ann)
+    Projects(data, time.time, QUICK).remove(str(shop))
+    bob = await start(cluster, "bob")
+    await wait_until(lambda: (catalogs := catalogs_of(bob)) and catalogs.members)
+    with monkeypatch.context() as patch:
+        patch.setattr(replicator.Replicator, "_state", lambda _self: None)  # This delays the first plan.
+        ann = await start(cluster, "ann", bob)
+        await wait_until(lambda: bob.node_id.encode().hex() in saved.read_text())
+    await wait_until(lambda: ann.node_id in catalogs_of(bob).members)
+    assert not any(WIDGET.path.encode() in body for _, body in sent)
 
 
 async def test_older_node_gets_no_request_and_is_no_copy(world, cluster, monkeypatch):

@@ -19,7 +19,7 @@ from p2pmods.cli.options import complete_files, data_option, has_subcommand, jso
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.config.load import load_private
-from p2pmods.go.gocmd.arguments import plain_build
+from p2pmods.go.gocmd.arguments import GoCommand, plain_build
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.settings import GoSettings
 
@@ -55,42 +55,57 @@ def show(data: Path | None, *, as_json: bool) -> None:
 
 
 @click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
-@click.option("--local", "is_local", is_flag=True, help="Do not tell teammates which modules the project needs.")
+@click.option("--local", "is_local", is_flag=True, help="Do not tell teammates which modules the repository needs.")
 @data_option
 def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
-    """DIR defaults to the current directory. The project stays on the list until you remove it.
+    """DIR defaults to the current directory. The project stays on the list until you remove it. `--local` covers
+    its whole repository, including nested modules and worktrees.
 
     Examples:
       p2pmods projects add
       p2pmods projects add ~/src/prototype --local
     """
     data = data_directory(data)
-    request = _request(directory, data) | {"action": "add", "local": is_local}
+    requests = [_request(build, data) for build in _builds(directory)]
     try:
         with connect_to_node(data) as node:
-            node.post("projects", request)
+            for request in requests:
+                node.post("projects", request | {"action": "add", "local": is_local})
+            projects = node.get("projects")["projects"]
     except NoStore as error:
         raise UserError("p2pmods is not set up yet", hint=setup_hint()) from error
-    scope = " Its dependencies are not announced to your team." if is_local else ""
-    echo(f"Added {printable(str(request['project']), 1000)}.{scope}")
+    local = {project["directory"] for project in projects if project["local"]}
+    for root in (request["project"] for request in requests):
+        scope = ""
+        if is_local:
+            scope = " Its dependencies are not announced to your team."
+        elif root in local:
+            scope = " It is not announced to your team, because it uses a local or removed repository."
+        echo(f"Added {printable(root, 1000)}.{scope}")
 
 
 @click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
 @data_option
 def remove(directory: Path, data: Path | None) -> None:
-    """Removes the project in DIR (default: the current directory). Building it does not add it again. Its modules
-    stay in the cache until they are evicted.
+    """Removes the project in DIR (default: the current directory) and the rest of its repository, including nested
+    modules and worktrees. Building them does not add them again. Their modules stay cached until they are evicted.
 
     Examples:
       p2pmods projects remove ~/src/old
     """
     root = Path(os.path.abspath(directory))  # noqa: PTH100  # It must not follow symbolic links.
     with connect_to_node(data_directory(data)) as node:
-        if str(root) not in (project["directory"] for project in node.get("projects")["projects"]) and root.is_dir():
-            root = _find(root).directory
-        was_known = node.post("projects", {"action": "remove", "project": str(root)})["removed"]
+        before = {project["directory"] for project in node.get("projects")["projects"]}
+        roots = [root]
+        if str(root) not in before and root.is_dir():
+            roots = [_find(build).directory for build in _builds(root)]
+        responses = [node.post("projects", {"action": "remove", "project": str(item)}) for item in roots]
+        after = {project["directory"] for project in node.get("projects")["projects"]}
+    root = roots[-1]
+    for other in sorted(before - after - {str(root)}):
+        echo(f"Removed {printable(other, 1000)}.")
     shown = printable(str(root), 1000)
-    if not was_known and not root.is_dir():
+    if not responses[-1]["removed"] and not root.is_dir():
         raise UserError(f"no project is known in {shown}", hint=f"list the projects with `{suggest('projects')}`")
     echo(f"Removed {shown}. It stays removed until you run `{suggest('projects add')}` there.")
 
@@ -98,23 +113,33 @@ def remove(directory: Path, data: Path | None) -> None:
 def record_use(directory: Path, data: Path) -> None:
     """Tell the node that a command is using the project that contains `directory`, if there is one. Never fails."""
     with suppress(P2pmodsError, OSError):
-        request = _request(directory, data) | {"action": "use"}
+        request = _request(plain_build(directory), data) | {"action": "use"}
         with connect_to_node(data) as node:
             node.post("projects", request)
 
 
-def _find(directory: Path) -> GoFiles:
+def _builds(directory: Path) -> list[GoCommand]:
+    """Return the plain build in `directory`, and one of its module alone if its workspace is somewhere else."""
+    plain = plain_build(directory)
+    alone = GoCommand(plain.directory, ["build"], {**os.environ, "GOWORK": "off"})
+    files = _find(plain)
+    is_outside = files.work is not None and not directory.resolve().is_relative_to(files.directory.resolve())
+    return [plain, alone] if is_outside and alone.find_files() else [plain]
+
+
+def _find(build: GoCommand) -> GoFiles:
+    directory = build.directory
     if not directory.is_dir():
         raise UserError(f"{directory} is not a directory", hint="pass the directory that contains go.mod")
-    files = plain_build(directory).find_files()
+    files = build.find_files()
     if files is None or files.root.suffix == ".sum":
         raise no_project_error(directory)
     return files
 
 
-def _request(directory: Path, data: Path) -> dict[str, Any]:
-    """Describe the project in `directory`, and this shell's settings for it, to the node. Raises UserError."""
-    files = _find(directory)
+def _request(build: GoCommand, data: Path) -> dict[str, Any]:
+    """Describe the project of `build`, and this shell's settings for it, to the node. Raises UserError."""
+    files = _find(build)
     project = files.read()
     private = load_private({"data": str(data)}, os.environ)
     return {
@@ -124,5 +149,5 @@ def _request(directory: Path, data: Path) -> dict[str, Any]:
         "private": [lists.to_json() for lists in private],
         "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
         "toolchain": GoSettings(os.environ).get("GOTOOLCHAIN"),
-        "mode": BuildMode.of(plain_build(directory), files).to_json(),
+        "mode": BuildMode.of(build, files).to_json(),
     }

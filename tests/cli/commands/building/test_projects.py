@@ -50,6 +50,21 @@ async def test_the_list_is_edited_while_the_node_is_stopped(home):
         assert message in refused.err
 
 
+@pytest.mark.slow
+@pytest.mark.go
+async def test_choices_cover_nested_modules_even_if_the_workspace_is_elsewhere(home):
+    sandbox = Sandbox(home)
+    project = write_files(sandbox.project(GREET), {"tools/go.mod": "module tools\n"})
+    work = write_files(home / "work", {"go.work": f"use {json.dumps(str(project))}\n"})
+    async with sandbox.upstream.running():
+        assert (await sandbox.p2pmods("get", str(GREET))).status == 0
+    await sandbox.p2pmods("projects", "add", "--local", cwd=project, GOWORK=str(work / "go.work"))
+    assert "not announced" in (await sandbox.p2pmods("projects", "add", project / "tools")).out
+    assert [item["local"] for item in await listed(sandbox.p2pmods)] == [True] * 3
+    assert f"Removed {project / 'tools'}." in (await sandbox.p2pmods("projects", "remove", project)).out
+    assert "not announced" not in (await sandbox.p2pmods("projects", "add", project)).out
+
+
 async def readiness(sandbox, project, **env):
     """Return whether `projects`, `status` and `check` call the only project ready, and the output of the first."""
     table = (await sandbox.p2pmods("projects", **env)).out
