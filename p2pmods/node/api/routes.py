@@ -7,10 +7,13 @@ The caller percent-decodes a path exactly once. The module path and version in i
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion, P2pmodsError, printable
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 CACHED_ONLY: Final = "cached-only"  # path prefix that restricts a request to cached files
 _KINDS: Final = {kind.value: kind for kind in FileKind}
@@ -79,8 +82,12 @@ def describe_route(route: Route) -> str:
     return ""
 
 
-def parse_route(path: str) -> tuple[Route, bool]:
-    """Return the route, and whether the path has the prefix `/cached-only/`. Raises BadRoute."""
+def parse_route(path: str, databases: Iterable[str] = ()) -> tuple[Route, bool]:
+    """Return the route, and whether the path has the prefix `/cached-only/`. Raises BadRoute.
+
+    `databases` are the names of the checksum databases that the caller serves. A name may contain slashes, so the
+    path alone does not show where it ends.
+    """
     rest = path.removeprefix("/")
     if rest == "-" or rest.startswith("-/"):
         return NodeRoute(rest[2:]), False
@@ -88,12 +95,16 @@ def parse_route(path: str) -> tuple[Route, bool]:
     if cached_only:
         rest = rest[len(CACHED_ONLY) + 1 :]
     if rest.startswith("sumdb/"):
-        name, _, endpoint = rest[len("sumdb/") :].partition("/")
-        return SumdbRoute(name, endpoint), cached_only
+        return _sumdb_route(rest.removeprefix("sumdb/"), databases), cached_only
     try:
         return _module_route(rest), cached_only
     except (InvalidPath, InvalidVersion) as error:
         raise BadRoute(f"not found: {error}") from error
+
+
+def _sumdb_route(rest: str, databases: Iterable[str]) -> SumdbRoute:
+    name = next((name for name in databases if rest.startswith(f"{name}/")), rest.partition("/")[0])
+    return SumdbRoute(name, rest[len(name) + 1 :])
 
 
 def _module_route(rest: str) -> Route:

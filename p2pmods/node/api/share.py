@@ -180,7 +180,7 @@ class Share:
         if rest == BINARY_PATH and program is not None:
             return Response(200, [("Content-Type", "application/octet-stream")], FileBody.open(program))
         try:
-            route, _ = parse_route(decode_path(f"/{rest}"))
+            route, _ = parse_route(decode_path(f"/{rest}"), [self._sumdb.name])
             response = await self._find(route, request)
         except (BadRoute, MalformedData):
             response = None

@@ -47,7 +47,7 @@ class SumdbApi:
         privacy: Privacy,
     ) -> None:
         self._sumdb = sumdb
-        self._names = names
+        self.names = names
         self._failures = failures
         self._privacy = privacy
 
@@ -59,7 +59,7 @@ class SumdbApi:
         contacted, and a cache miss is a 404 unless `access` is strict.
         """
         sumdb = self._sumdb
-        if sumdb is None or route.name not in self._names:
+        if sumdb is None or route.name not in self.names:
             status = 503 if access.is_offline else 404  # After a 404, `go` would contact the database itself.
             return text(status, "not found: this node does not proxy that checksum database", [CACHE_ONE_MINUTE])
         try:
