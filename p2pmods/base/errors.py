@@ -148,8 +148,12 @@ class ZipRefused(P2pmodsError):
         self.reason = reason
 
 
-class ZipTooLarge(ZipRefused):
-    """A module zip that exceeds a limit of Go or of p2pmods. Retrying will not help."""
+class ZipInvalid(ZipRefused):
+    """A complete zip whose entries are not allowed in a module. Retrying will not help."""
+
+
+class ZipTooLarge(ZipInvalid):
+    """A module zip that exceeds a limit of Go or of p2pmods."""
 
 
 class HashMismatch(P2pmodsError):

@@ -208,7 +208,8 @@ async def test_info_whose_time_contradicts_the_pseudo_version_is_rejected(pair: 
     assert response.json()["Time"] == "2024-01-02T03:04:05Z"
 
 
-async def test_only_version_and_time_of_a_peers_info_are_kept(pair: HostilePair) -> None:
+async def test_only_version_and_time_of_a_public_peers_info_are_kept(pair: HostilePair) -> None:
+    pair.ann.node.mesh.policy.is_public = True
     module = pair.next_version()
     info = b'{"Version":"' + module.version.encode() + b'","Time":"2024-01-02T03:04:05Z","Origin":{"URL":"evil"}}'
     pair.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(info, None))

@@ -212,3 +212,20 @@ async def test_unsigned_module_is_fetched_by_its_go_sum_hash(world: World, clust
     responses = [await get(LIB, kind) for kind in ("info", "mod", "zip")]
     assert [response.status_code for response in responses] == [200] * 3
     assert world.request_count(LIB.path) == 0, "the origin must not be contacted"
+
+
+async def test_a_teammates_origin_is_kept_but_is_no_reason_to_sign(world: World, cluster: Cluster) -> None:
+    world.publish(LIB, recorded=False)
+    info = b'{"Version":"v1.2.0","Time":"2024-01-02T03:04:05Z","Origin":{"VCS":"git","Ref":"refs/tags/v1.2.0"}}'
+    world.upstream.files[f"/{LIB.path}/@v/v1.2.0.info"] = info
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    bob = await start(cluster, "bob", ann, offline=True)
+    assert (await bob.file(LIB, "info")).content == info
+    await cluster.stop(bob)
+    await cluster.stop(ann)
+    cache = fill_module_cache(world, world.directory / "cache", LIB)  # Bob's `go` has saved what it received.
+    next(cache.rglob("*.info")).write_bytes(info)
+    bob = await start(cluster, "bob", offline=True, module_cache=str(cache))
+    cid = await start(cluster, "cid", bob, offline=True, need=2, signers=[ann.node_id, bob.node_id])
+    assert "1 of 2 required signatures" in (await cid.file(LIB, "zip")).text

@@ -234,6 +234,7 @@ async def test_only_version_and_time_of_an_info_are_sent(
     module = homed_version()
     path = f"/{FileKey(module, FileKind.INFO).url_path}"
     full = pair.world.upstream.files[path]
+    pair.ann.node.mesh.policy.is_public = True
     pair.world.upstream.files[path] = full.removesuffix(b"}") + b',"Origin":{"URL":"https://corp.example"}}'
     assert (await get_metadata(pair, module, INFO)).info == full
     await refused(pair.eve, pair.ann, GetFile(module.path, module.version, INFO, 0))

@@ -27,10 +27,11 @@ from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.sumdb import ForkableLog
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.limits import QUICK_FAILURE
 from tests.polling import wait_until
-from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
+from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
     from p2pmods.config.values import Address
@@ -95,14 +96,29 @@ async def test_why_names_the_peer_and_the_proof(world: World, cluster: Cluster) 
     assert evidence == {"info": ["peer"], "mod": ["sumdb"], "zip": ["sumdb"]}
 
 
-async def test_only_version_and_time_of_an_info_are_shared(world: World, cluster: Cluster) -> None:
+async def test_a_teammate_gets_the_same_info_as_the_upstream_sent(world: World, cluster: Cluster) -> None:
     world.publish()
-    origin = {"VCS": "git", "URL": "https://ann:secret@example.org/acme/widget"}
+    origin = {"VCS": "git", "URL": "https://example.org/acme/widget", "Hash": "ab" * 20, "Ref": "refs/tags/v1.0.0"}
     info = Info(WIDGET.version, "2024-01-02T03:04:05Z", origin)
     world.upstream.add(WIDGET, world.zips[WIDGET], info=info)
     ann, bob = await start_pair(cluster)
     assert "Origin" in (await ann.file(WIDGET, "info")).json()
-    assert (await bob.file(WIDGET, "info")).json() == {"Version": "v1.0.0", "Time": "2024-01-02T03:04:05Z"}
+    response = await bob.file(WIDGET, "info")
+    assert response.headers["P2pmods-Source"] == "peer"
+    assert response.content == world.upstream.files[f"/{WIDGET.path}/@v/v1.0.0.info"]
+
+
+@pytest.mark.parametrize("name", ["sum.example.org/go/db", "sum.example.org/lookup"])
+async def test_a_checksum_database_may_have_slashes_in_its_name(tmp_path, name: str) -> None:
+    world = World(tmp_path, ForkableLog(name, "tests"))
+    async with world.upstream.running(), open_cluster(world) as cluster:
+        world.publish()
+        _ann, bob = await start_pair(cluster)
+        world.upstream.fault("", faults.status(403))
+        for endpoint in ("supported", f"lookup/{WIDGET}", "latest", "tile/8/0/000.p/1"):
+            assert (await bob.get(f"/sumdb/{name}/{endpoint}")).status_code == 200
+            for other in ("sum.example.org", f"{name}x", f"{name}/x", f"{name}/%2e%2e", f"{name}/"):
+                assert (await bob.get(f"/sumdb/{other}/{endpoint}")).status_code == 404
 
 
 async def test_second_node_gets_files_and_proof_offline(world: World, cluster: Cluster) -> None:

@@ -204,8 +204,7 @@ class Copier:
         for key in (mod, info):
             if not self._store.indexed_copies(key):
                 node, metadata = found
-                bans, at = mesh.bans, time.time()
-                await ingest_peer_metadata(self._ingester, self._sumdb, bans, key, node, metadata, at=at)
+                await ingest_peer_metadata(self._ingester, self._sumdb, mesh, key, node, metadata, at=time.time())
 
     async def _look_up(self, module: ModuleVersion) -> None:
         """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 MAX_INFO: Final = 1 << 20
 _MAX_NESTING: Final = 64  # Objects and lists in one .info. The `go` command writes at most two.
 MAX_VERSION: Final = 4096  # Characters. A version becomes part of a URL and of a file name.
+MAX_SHARED_ORIGIN: Final = 4096  # Bytes of JSON. An Origin typically has about 150.
 
 _RFC3339: Final = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2})(?:\.[0-9]{1,32})?(?:Z|([+-])([0-9]{2}):([0-9]{2}))"
@@ -29,6 +30,8 @@ _RFC3339: Final = re.compile(
 # The fields of cmd/go's codehost.Origin, which are all strings. Any other type makes the `go` command reject the
 # whole response.
 _ORIGIN_FIELDS: Final = frozenset(["vcs", "url", "subdir", "hash", "tagprefix", "tagsum", "ref", "reposum"])
+# A URL without a query or user information, either of which may be a secret. An SSH login name is none.
+_PLAIN_URL: Final = re.compile(r"(?:(?:[a-z]+\+)?ssh://[\w.-]+@)?[^@?#]*")
 # Go's json.Marshal escapes these, so that the text is safe inside HTML and JavaScript.
 _GO_ESCAPES: Final = {ord(c): f"\\u{ord(c):04x}" for c in "<>&\u2028\u2029"}
 
@@ -125,7 +128,7 @@ def synthesize_info(module: ModuleVersion) -> Info:
 
 
 def version_and_time(info: Info) -> Info:
-    """Return the part of an `.info` that is exchanged with peers: Version and Time.
+    """Return the part of an `.info` that is exchanged with untrusted peers: Version and Time.
 
     Raises MalformedData if a pseudo-version's Time differs from the time in its name.
     """
@@ -137,6 +140,28 @@ def version_and_time(info: Info) -> Info:
         if parse_time(info.time) != version_time:
             raise MalformedData("info", f"Time {info.time} does not match {printable(info.version)}")
     return Info(info.version, info.time)
+
+
+def shared_info(data: bytes, *, with_origin: bool) -> bytes:
+    """Return the part of an `.info` file that may be sent to another node or accepted from one.
+
+    The `go` command never contacts an Origin, but stores it and reports it as the version's commit. Nothing verifies
+    it, so pass `with_origin` only within a team. Raises MalformedData.
+    """
+    info = parse_info(data)
+    origin = _shared_origin(info.origin) if with_origin and info.origin is not None else None
+    return format_info(replace(version_and_time(info), origin=origin))
+
+
+def _shared_origin(origin: dict[str, Any]) -> dict[str, Any] | None:
+    shared = {name: item for name, item in origin.items() if _is_shared_field(name.casefold(), item)}
+    return shared if len(_dump(shared)) <= MAX_SHARED_ORIGIN else None
+
+
+def _is_shared_field(name: str, item: object) -> bool:
+    if name not in _ORIGIN_FIELDS or not isinstance(item, str) or not item.isprintable():
+        return False
+    return name != "url" or _PLAIN_URL.fullmatch(item) is not None
 
 
 def _dump(value: object) -> bytes:

@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.base.errors import InvalidPath, InvalidVersion, ZipRefused, ZipTooLarge, printable
+from p2pmods.base.errors import InvalidPath, InvalidVersion, ZipInvalid, ZipRefused, ZipTooLarge, printable
 from p2pmods.go.gomod.h1 import hash1
 from p2pmods.go.gomod.inflate import EXACT, Inflater
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
@@ -79,7 +79,7 @@ class NameChecker:
             _check(name)
         if base.lower() == b"go.mod" and name != b"go.mod":
             where = "not in the module root directory" if directory else "name must be lower case"
-            raise ZipRefused(f"{printable(name)!r}: go.mod file {where}")
+            raise ZipInvalid(f"{printable(name)!r}: go.mod file {where}")
         self._add_folded(name)
 
     def _add_directory(self, name: bytes) -> None:
@@ -94,7 +94,7 @@ class NameChecker:
     def _add_folded(self, name: bytes) -> None:
         folded = name.lower() if name.isascii() else fold(name.decode()).encode()
         if folded in self._folded:
-            raise ZipRefused(f"{printable(name)!r}: duplicate name (ignoring case), or both a file and a directory")
+            raise ZipInvalid(f"{printable(name)!r}: duplicate name (ignoring case), or both a file and a directory")
         # Most names fold to themselves, so both sets can share one object.
         self._folded.add(name if folded == name else folded)
         self._cost += _NAME_COST + len(name)
@@ -106,9 +106,9 @@ def _check(name: bytes) -> None:
     try:
         check_file_path(name.decode())
     except UnicodeDecodeError as error:
-        raise ZipRefused(f"{printable(name)!r}: file name is not valid UTF-8") from error
+        raise ZipInvalid(f"{printable(name)!r}: file name is not valid UTF-8") from error
     except InvalidPath as error:
-        raise ZipRefused(f"{printable(name)!r}: {error.reason}") from error
+        raise ZipInvalid(f"{printable(name)!r}: {error.reason}") from error
 
 
 MAX_UNPACKED = MAX_ZIP  # Total bytes of all files (x/mod/zip.MaxZipFile).
@@ -168,9 +168,9 @@ def _module_from_names(names: list[bytes]) -> ModuleVersion:
     try:
         module = ModuleVersion(path.decode(), version.decode())
     except (UnicodeDecodeError, InvalidPath, InvalidVersion) as error:
-        raise ZipRefused(f"{printable(name)!r}: path does not start with module@version/ ({error})") from error
+        raise ZipInvalid(f"{printable(name)!r}: path does not start with module@version/ ({error})") from error
     if not slash:
-        raise ZipRefused(f"{printable(name)!r}: path does not start with module@version/")
+        raise ZipInvalid(f"{printable(name)!r}: path does not start with module@version/")
     return module
 
 
@@ -179,7 +179,7 @@ def _check_names(prefix: bytes, names: list[bytes], limits: ZipLimits) -> None:
     length = len(prefix)
     for name in names:
         if not name.startswith(prefix):
-            raise ZipRefused(f"{printable(name)!r}: path does not start with {prefix.decode()}")
+            raise ZipInvalid(f"{printable(name)!r}: path does not start with {prefix.decode()}")
         add(name[length:])
 
 
@@ -190,7 +190,7 @@ def _check_sizes(prefix: bytes, names: list[bytes], sizes: list[int]) -> int:
         raise ZipTooLarge(f"uncompressed size of {unpacked} bytes exceeds Go's limit of {MAX_UNPACKED}")
     for name, size in zip(names, sizes, strict=True):
         if size and name.endswith(b"/"):
-            raise ZipRefused(f"{printable(name)!r}: directory entry contains data")
+            raise ZipInvalid(f"{printable(name)!r}: directory entry contains data")
         if size > MAX_GO_MOD and name in (prefix + b"go.mod", prefix + b"LICENSE"):
             raise ZipTooLarge(f"{printable(name)!r}: file exceeds Go's limit of {MAX_GO_MOD} bytes")
     return unpacked

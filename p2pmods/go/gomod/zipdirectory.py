@@ -13,7 +13,7 @@ import re
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from p2pmods.base.errors import ZipRefused, ZipTooLarge
+from p2pmods.base.errors import ZipInvalid, ZipRefused, ZipTooLarge
 from p2pmods.go.gomod.zip_reader_limits import ZIP_LIMITS, ZipLimits
 
 if TYPE_CHECKING:
@@ -188,11 +188,11 @@ def parse_entries(directory: Directory) -> Entries:
 
 def _refuse_header(flags: int, method: int) -> None:
     if flags & 0x2041:
-        raise ZipRefused("encrypted entries are not supported")
+        raise ZipInvalid("encrypted entries are not supported")
     if flags & ~_FLAGS_KNOWN:
         raise ZipRefused(f"unsupported entry flags {flags:#06x}")
     if method not in (STORED, DEFLATED):
-        raise ZipRefused(f"unsupported compression method {method}")
+        raise ZipInvalid(f"unsupported compression method {method}")
     raise ZipRefused("multi-disk archives are not supported")
 
 

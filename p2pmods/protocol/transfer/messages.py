@@ -43,7 +43,7 @@ MAX_VERSIONS: Final = 200  # in one response, so that it fits even if all have t
 MAX_QUERIED_FILES: Final = 45  # files in one WhichByHash, so that it fits even if all names have the maximum length
 MAX_METADATA: Final = 31 << 10  # bytes for each file in a MetadataFiles; larger ones are requested with GetFile
 MAX_MANIFEST: Final = 18 << 10  # bytes; a manifest signed by 100 nodes has 17,000
-MAX_INFO: Final = 8 << 10  # bytes; an `.info` with only Version and Time has about 100
+MAX_INFO: Final = 8 << 10  # bytes; an `.info` with an Origin has about 200
 MAX_METADATA_BODY: Final = 2 * MAX_MESSAGE + 4
 SHA256_SIZE: Final = 32
 TOKEN_SIZE: Final = 16
@@ -139,7 +139,7 @@ class MetadataHead:
 class MetadataFiles:
     """The metadata files that a home has for a module version.
 
-    The `.info` contains only Version and Time. The `.mod` is sent only if it has been verified against the checksum
+    The `.info` has an Origin only in a team. The `.mod` is sent only if it has been verified against the checksum
     database.
     """
 
@@ -187,7 +187,7 @@ class GetCopiedManifest(_ModuleFields):
 
 @message(87)
 class ManifestReply:
-    """Response: a signed manifest, and an `.info` with the Version and, if it is known, the Time."""
+    """Response: a signed manifest, and an `.info` with the Version and, if they are known, Time and Origin."""
 
     manifest: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
     info: bytes = attrs.field(validator=at_most(MAX_INFO))

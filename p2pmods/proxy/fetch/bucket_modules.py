@@ -23,7 +23,7 @@ from p2pmods.base.errors import (
     SumdbError,
     Unavailable,
 )
-from p2pmods.go.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.go.gomod.info import parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, unescape_version
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.version_list import latest, sort_versions
@@ -216,11 +216,10 @@ class BucketModules:
 
 
 def trim_info(data: bytes) -> bytes:
-    """Return the version and time of an `.info` file. Raises MalformedData and PlaceholderInfo."""
-    info = version_and_time(parse_info(data))
-    if info.time is None:
+    """Return the shared part of an `.info` file. Raises MalformedData and PlaceholderInfo."""
+    if parse_info(data).time is None:
         raise PlaceholderInfo(BUCKET, "has only a placeholder")
-    return format_info(info)
+    return shared_info(data, with_origin=True)
 
 
 def parse_versions(path: str, names: list[str], count: int) -> tuple[list[str], set[str]]:

@@ -44,12 +44,12 @@ from p2pmods.base.errors import (
     StoreError,
     SumdbError,
     Unavailable,
+    ZipInvalid,
     ZipRefused,
-    ZipTooLarge,
 )
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.policy.marks import VersionRefused
-from p2pmods.go.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch
@@ -72,6 +72,7 @@ from p2pmods.store.trust.file_verification import (
 
 if TYPE_CHECKING:
     from p2pmods.mesh.membership.bans import PeerBans
+    from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.transfer.messages import MetadataBody
     from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.proxy.ingest.write_behind import WriteBehind
@@ -298,8 +299,8 @@ class Ingester:
     def _record_rejection(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
         """Write the rejection to the audit log, and return the error for the caller to raise."""
         self._store.refuse(key, source, str(error))
-        # A retry may fix a damaged response from the upstream, but not a zip that is too large.
-        is_final = source.kind.is_untrusted or isinstance(error, ZipTooLarge)
+        # A retry may fix a damaged response from the upstream, but not a zip that breaks the rules.
+        is_final = source.kind.is_untrusted or isinstance(error, ZipInvalid)
         return (Refused if is_final else Unavailable)(source.id, str(error))
 
     def _raise_mismatch_alarm(
@@ -330,7 +331,7 @@ def _as_evidence(content: Content) -> bytes | Path | None:
 async def ingest_peer_metadata(
     ingester: Ingester,
     sumdb: SumdbClient,
-    bans: PeerBans,
+    mesh: Mesh,
     key: FileKey,
     node: str,
     metadata: MetadataBody,
@@ -347,14 +348,14 @@ async def ingest_peer_metadata(
         return None
     try:
         if key.kind is FileKind.INFO:
-            data = format_info(version_and_time(parse_info(data)))
+            data = shared_info(data, with_origin=not mesh.policy.is_public)
         if metadata.record is not None:
             await sumdb.receive(key.module, metadata.record, node)
         return await ingester.ingest_metadata(key, data, Source(SourceKind.PEER, node, at))
     except (SourceError, SumdbError, PeerError, MalformedData) as error:
         log.info("rejected a file from a peer", file=str(key), peer=node, reason=str(error))
         if isinstance(error, (Refused, PeerError, MalformedData)) and not isinstance(error, PeerTimeout):
-            bans.ban(node)
+            mesh.bans.ban(node)
         raise PeerError(node, str(error)) from error
 
 

@@ -39,6 +39,7 @@ from p2pmods.base.system.files import open_for_reading
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.store.files.file_proxy import synthesized_info
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.trust.evidence import Signed
 from p2pmods.store.trust.file_verification import ExpectedHash
@@ -252,11 +253,15 @@ class ManifestVerifier:
             return False
         return await trio.to_thread.run_sync(self._alarms.manifest_conflict, first, second)
 
+    def is_own(self, manifest: SignedManifest) -> bool:
+        """Return whether this node is among the signers of `manifest`."""
+        return self._signers.local_id in manifest.signatures
+
     def _is_trusted(self, manifest: SignedManifest) -> bool:
         return self._signers.accepts(manifest)
 
     def _describe_signers(self, manifest: SignedManifest) -> str:
-        return "this node" if self._signers.local_id in manifest.signatures else _short_ids(manifest.signatures)
+        return "this node" if self.is_own(manifest) else _short_ids(manifest.signatures)
 
     def _first_trusted(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the manifest that this node accepted first, if it is still trusted under the current settings."""
@@ -341,7 +346,8 @@ class ManifestVerifier:
                 return False
             same = manifests.get(signed.manifest)
             manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)
-            if module not in self._infos or self._is_trusted(signed):
+            is_placeholder = reply.info == synthesized_info(module)
+            if module not in self._infos or (self._is_trusted(signed) and not is_placeholder):
                 self._infos[module] = node, reply.info
             return bool(self._trusted_hashes(key, manifests.values()))
 

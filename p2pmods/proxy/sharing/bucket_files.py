@@ -20,7 +20,7 @@ import trio
 from p2pmods.base.errors import MalformedData, NotFound, StoreChanged
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import VersionRefused
-from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, version_and_time
+from p2pmods.go.gomod.info import MAX_INFO, parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.go.gomod.version_list import MAX_LINES, MAX_LIST, format_list
 from p2pmods.go.sumdb.note import MAX_NOTE
@@ -189,16 +189,17 @@ class FileUploader:
         return True
 
     async def _upload_info(self, key: FileKey, sizes: Mapping[str, int]) -> None:
-        """Upload the version and its time. Without them, upload the placeholder that a static proxy needs."""
+        """Upload the shared part of the `.info`. Without one, upload the placeholder that a static proxy needs."""
         data = placeholder = synthesized_info(key.module)
         for file in self._store.indexed_copies(key):
             with suppress(StoreChanged, MalformedData), await self._open(file) as content:
-                info = version_and_time(parse_info(content.read(MAX_INFO + 1)))
-                if file.sha256 and info.version == key.module.version:
-                    data = format_info(info)
+                info = shared_info(content.read(MAX_INFO + 1), with_origin=True)
+                if file.sha256 and parse_info(info).version == key.module.version:
+                    data = info
                     break
         size = sizes.get(file_key(key))
-        if size is None or file_key(key) in self.damaged or (data != placeholder and size != len(data)):
+        # A longer object may have an Origin that this copy lacks.
+        if size is None or file_key(key) in self.damaged or (data != placeholder and size < len(data)):
             await self._put(key, data, len(data))
 
     async def _upload_file(self, file: StoredFile, sizes: Mapping[str, int]) -> bool:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import MalformedData, StoreError
-from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, synthesize_info, version_and_time
+from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.transfer.messages import ManifestReply
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
@@ -123,8 +123,10 @@ class ManifestSigner:
     def _is_from_origin(self, module: ModuleVersion) -> bool:
         """Return whether the `go` command downloaded the version into its module cache directly from the origin.
 
-        In that case its `.info` has an Origin field. It has none if the files came from a teammate through this node.
+        In that case its `.info` has an Origin field. That shows nothing if the `.info` came from a teammate.
         """
+        if self._may_be_from_team(module):
+            return False
         path = None if self._module_cache is None else self._module_cache.find(FileKey(module, FileKind.INFO))
         with suppress(OSError, MalformedData):
             if path is not None:
@@ -132,10 +134,20 @@ class ManifestSigner:
                     return parse_info(stream.read(MAX_INFO + 1)).origin is not None
         return False
 
+    def _may_be_from_team(self, module: ModuleVersion) -> bool:
+        """Return whether this node has relied on others for the version's manifest or `.info`."""
+        accepted = self._manifests.read(module)
+        if accepted is not None and not self._manifests.is_own(accepted):
+            return True
+        key = FileKey(module, FileKind.INFO)
+        sources = {stored.source.kind for stored in self._store.indexed_copies(key)}
+        if (pending := self._fetcher.get_uncommitted(key)) is not None:
+            sources.add(pending.source)
+        return not sources <= {*ORIGIN_SOURCES, SourceKind.MODULE_CACHE}
+
     async def _info(self, module: ModuleVersion) -> bytes:
-        info = synthesize_info(module)
         with suppress(FetchFailed, StoreError, MalformedData):
             result = await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)
             if result.body is not None:
-                info = version_and_time(parse_info(result.body))
-        return format_info(info)
+                return shared_info(result.body, with_origin=True)
+        return format_info(synthesize_info(module))

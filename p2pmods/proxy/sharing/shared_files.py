@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
-from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info, version_and_time
+from p2pmods.go.gomod.info import format_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.mesh.sharing_policy import SharingPolicy
@@ -195,9 +195,9 @@ class SharedFiles:
             return opened.read(0, opened.size)
 
     def info(self, module: ModuleVersion) -> bytes | None:
-        """Return an `.info` with only Version and Time, or None if neither the `.mod` nor the zip may be uploaded.
+        """Return the shared part of an `.info`, or None if neither the `.mod` nor the zip may be uploaded.
 
-        The Time cannot be verified.
+        Its content cannot be verified.
         """
         files = [
             stored
@@ -214,7 +214,7 @@ class SharedFiles:
         if data is None:
             return None
         try:
-            body = format_info(version_and_time(parse_info(data)))
+            body = shared_info(data, with_origin=not self._policy.is_public)
         except MalformedData:
             return None
         return body if len(body) <= MAX_METADATA else None

@@ -16,6 +16,7 @@ from p2pmods.go.gomod.info import (
     format_info,
     parse_info,
     parse_time,
+    shared_info,
     synthesize_info,
     version_and_time,
 )
@@ -175,3 +176,26 @@ def test_parser_survives_any_bytes(data: bytes) -> None:
     info = parse_or_none(data)
     if info is not None:
         assert parse_or_none(format_info(info)) == info
+
+
+@pytest.mark.parametrize("url", ["https://x.example/a&b", "ssh://git@x.example:2222/a", "git+ssh://x.example/a"])
+def test_an_origin_is_shared_unchanged_but_only_on_request(url: str) -> None:
+    data = format_info(Info(PSEUDO, AT, {"VCS": "git", "URL": url, "Subdir": "é", "Hash": "ab" * 20}))
+    assert shared_info(data, with_origin=True) == data
+    assert shared_info(data, with_origin=False) == format_info(Info(PSEUDO, AT))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"URL": "https://ann:secret@x.example"},
+        {"url": "https://secret@x.example"},
+        {"URL": "ssh://ann:secret@x.example"},
+        {"URL": "https://x.example?token=secret"},
+        {"Ref": "\x1b[2Jsecret"},
+        {"Ref": "secret" * 1000},
+        {"Other": ["secret"]},
+    ],
+)
+def test_a_shared_origin_has_no_credentials_or_hostile_fields(fields: dict[str, object]) -> None:
+    assert b"secret" not in shared_info(format_info(Info(PSEUDO, AT, fields)), with_origin=True)

@@ -51,7 +51,13 @@ async def test_timeout_on_a_tile_is_not_treated_as_bad_data(kind) -> None:
     bans, metadata = PeerBans("me", frozenset), SimpleNamespace(files=SimpleNamespace(mod=b""), record=object())
     with pytest.raises(PeerError):
         await ingest_peer_metadata(
-            None, SimpleNamespace(receive=receive), bans, FileKey(WIDGET, FileKind.MOD), "ann", metadata, at=0
+            None,
+            SimpleNamespace(receive=receive),
+            SimpleNamespace(bans=bans),
+            FileKey(WIDGET, FileKind.MOD),
+            "ann",
+            metadata,
+            at=0,
         )
     assert bans.is_banned("ann") == (kind is PeerError)
 

@@ -13,7 +13,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed
 from p2pmods.testing import upstream_faults as faults
 from tests.proxy.limits import QUICK_RETRIES
-from tests.world import WIDGET, World
+from tests.world import WIDGET, World, quick_zip
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -283,3 +283,18 @@ async def test_captive_portal_page_is_neither_served_nor_stored(world: World, tm
         assert (await node.get("/example.org/acme/widget/@v/list")).status_code == 404
         world.upstream.clear_faults()
     assert not list((tmp_path / "node" / "modules").rglob("*.zip"))
+
+
+async def test_an_invalid_zip_is_refused_but_a_damaged_download_is_temporary(world: World) -> None:
+    world.publish()
+    invalid = quick_zip(WIDGET, {"a.go": b"", "A.go": b""})
+    verdicts = {
+        invalid: FailureVerdict.REFUSED,
+        quick_zip(WIDGET, {"sub/go.mod": b""}): FailureVerdict.REFUSED,
+        invalid[:-30]: FailureVerdict.UNAVAILABLE,
+        b"<!DOCTYPE html><html>Log in</html>": FailureVerdict.UNAVAILABLE,
+    }
+    async with world.node() as node:
+        for body, verdict in verdicts.items():
+            world.upstream.add(WIDGET, body)
+            assert (await node.file(WIDGET, "zip")).text.splitlines()[0].endswith(verdict)

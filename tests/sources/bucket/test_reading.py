@@ -144,11 +144,12 @@ async def test_the_upstream_can_still_withdraw_a_version_in_the_bucket(world, bu
         assert (await client.get(ZIP)).status_code == 403
 
 
-async def test_an_info_file_contributes_only_its_version_and_time(world, bucket):
+async def test_an_info_file_keeps_its_origin_and_no_unknown_field(world, bucket):
     await fill(bucket, world)
-    await bucket.put(INFO.url_path, b'{"Version":"v1.0.0","Time":"2020-01-01T00:00:00Z","Origin":{"URL":"evil"}}')
+    info = b'{"Version":"v1.0.0","Time":"2020-01-01T00:00:00Z","Origin":{"VCS":"git"}}'
+    await bucket.put(INFO.url_path, info.replace(b"{", b'{"Evil":"x",'))
     async with world.node(bucket=bucket.url) as client:
-        assert (await client.get(INFO)).json() == {"Version": "v1.0.0", "Time": "2020-01-01T00:00:00Z"}
+        assert (await client.get(INFO)).content == info
 
 
 async def test_a_placeholder_info_is_used_only_if_the_upstream_has_none(world, bucket):

@@ -343,9 +343,7 @@ class PeerFetcher:
 
     async def _ingest_metadata(self, mesh: Mesh, key: FileKey, node: str, body: MetadataBody) -> FetchResult | None:
         try:
-            return await ingest_peer_metadata(
-                self._ingester, self._sumdb, mesh.bans, key, node, body, at=self._clock()
-            )
+            return await ingest_peer_metadata(self._ingester, self._sumdb, mesh, key, node, body, at=self._clock())
         except PeerError:
             mesh.lookups.forget_response(key.module)
             return None

@@ -30,7 +30,7 @@ from p2pmods.base.errors import (
     detached,
 )
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.go.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.transfer.messages import MAX_METADATA
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult, failure_verdict
@@ -172,7 +172,7 @@ class PeerMetadataCache:
             return None
         try:
             if key.kind is FileKind.INFO:
-                data = format_info(version_and_time(parse_info(data)))
+                data = shared_info(data, with_origin=not mesh.policy.is_public)
             if body.record is not None:
                 await self._peer_sumdb.receive(key.module, body.record, node)
         except (PeerTimeout, SourceError, SumdbError):

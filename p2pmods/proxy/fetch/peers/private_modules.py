@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.errors import MalformedData, Refused, SourceError, Unavailable
-from p2pmods.go.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.peers.by_hash import receive_by_hash
 from p2pmods.proxy.fetch.peers.claimed_versions import select_claimed
@@ -138,7 +138,7 @@ class PrivateModuleFetcher:
             return None
         node, data = await self._manifests.info(mesh, key.module)
         try:
-            body = format_info(version_and_time(parse_info(data)))
+            body = shared_info(data, with_origin=True)
             result = await self._ingester.ingest_metadata(key, body, Source(SourceKind.PEER, node, time.time()))
         except (MalformedData, SourceError):
             return None
