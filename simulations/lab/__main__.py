@@ -11,7 +11,7 @@ import signal
 import sys
 import tempfile
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -267,11 +267,15 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     else:
         catalog = synthetic_catalog(base / "catalog")
     plan = day_runner.make_plan(base / "programs", catalog, _go(), options.steps, options.checkout, options.older)
+    parts = _chosen(options.only, {name: name for name in ("twin", "outage")})
+    plan = replace(plan, episodes=plan.episodes if "twin" in parts else (), has_outage="outage" in parts)
     days = []
     for day in day_runner.run_days(plan, base, range(options.seed, options.seed + options.days), options.jobs):
         print(day.describe(), flush=True)
         days.append(day)
-    print(_aligned(day_runner.table(days)), day_runner.summary(days), sep="\n\n")
+    print(
+        _aligned(day_runner.table(days)), _aligned(day_runner.twin_table(days)), day_runner.summary(days), sep="\n\n"
+    )
     _write(options, [asdict(day) for day in days])
     return 1 if any(day.failures for day in days) else 0
 

@@ -11,6 +11,7 @@ import os
 import ssl
 import subprocess
 import sys
+import time
 from base64 import b64encode
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 PORT: Final = 443
 INSECURE_PORT: Final = 80
 LOGIN: Final = "Basic " + b64encode(b"me:secret").decode()  # For the repositories under `closed`.
+DELAY_FILE: Final = "delay"  # If DIRECTORY has this file, each response takes the number of seconds in it.
 _PATH_ELEMENTS: Final = 3  # Elements in a repository's path: host, owner and name.
 
 
@@ -98,6 +100,8 @@ class _Handler(BaseHTTPRequestHandler):
         self._respond(int(fields.pop("Status", "200").split()[0]), fields, output)
 
     def _respond(self, status: int, fields: dict[str, str], body: bytes) -> None:
+        if (delay := self.server.repositories / DELAY_FILE).exists():
+            time.sleep(float(delay.read_text() or 0))
         self.send_response(status)
         for name, value in {**fields, "Content-Length": str(len(body))}.items():
             self.send_header(name, value)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 CODE_HOST: Final = "code.lab.example"
 # Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal network.
 _ADDRESS: Final = "192.31.196.1"
-_NETNS_CONFIG: Final = Path("/etc/netns")  # `ip netns exec NAME` mounts the files in this directory's NAME over /etc.
+NETNS_CONFIG: Final = Path("/etc/netns")  # `ip netns exec NAME` mounts the files in this directory's NAME over /etc.
 _GO_TIMEOUT: Final = 120.0
 
 
@@ -61,16 +61,16 @@ def code_host_names(lab: Lab, *aliases: str) -> Iterator[None]:
     machines = (lab.upstream, lab.router, *lab.hosts)
     try:
         for machine in machines:
-            directory = _NETNS_CONFIG / machine.namespace
+            directory = NETNS_CONFIG / machine.namespace
             directory.mkdir(parents=True)
             (directory / "hosts").write_text(f"127.0.0.1 localhost\n{_ADDRESS} {' '.join([CODE_HOST, *aliases])}\n")
             (directory / "resolv.conf").write_text("nameserver 127.0.0.1\n")
         yield
     finally:
         for machine in machines:
-            shutil.rmtree(_NETNS_CONFIG / machine.namespace, ignore_errors=True)
+            shutil.rmtree(NETNS_CONFIG / machine.namespace, ignore_errors=True)
         with suppress(OSError):
-            _NETNS_CONFIG.rmdir()
+            NETNS_CONFIG.rmdir()
 
 
 @contextmanager

@@ -76,7 +76,11 @@ class Host:
 
     def run(self, *arguments: str) -> None:
         """Run a command in this namespace. Raises BenchFailed if it fails."""
-        _run(*self.command(*arguments))
+        self.output(*arguments)
+
+    def output(self, *arguments: str) -> str:
+        """Like `run`, but return the command's output."""
+        return _run(*self.command(*arguments))
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,4 +2,7 @@
 
 Start with `runner.py`. `catalog.py` has the public modules, `site.py` the machines and their network, `work.py` the
 day and the record of it, and `outage.py` the checks that follow from that record.
+
+`twin.py` runs one member's commands with `go` alone too, and `twin_rules.py` compares the results. `troubled_work.py`
+gives that member more work, with the repositories of `monorepo.py` and the faults of `trouble.py`.
 """

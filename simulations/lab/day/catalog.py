@@ -42,6 +42,7 @@ class Catalog:
     """Libraries and tools. `modules` has their files and checksum records, in the layout of a proxy.
 
     `sumdb_key` is the key that signs those records as sum.golang.org. `build` is the command that builds a project.
+    `changing` is a module whose newest version is released during the day.
     """
 
     modules: Path
@@ -49,6 +50,7 @@ class Catalog:
     build: str
     libraries: Sequence[Package]
     tools: Sequence[Package]
+    changing: Package
 
 
 _REAL_LIBRARIES: Final = (
@@ -58,12 +60,23 @@ _REAL_LIBRARIES: Final = (
     Package("github.com/google/uuid", ("v1.4.0", "v1.5.0", "v1.6.0")),
     Package("github.com/google/go-cmp/cmp", ("v0.5.9", "v0.6.0", "v0.7.0")),
     Package("github.com/BurntSushi/toml", ("v1.3.2", "v1.4.0", "v1.5.0")),
-    Package("github.com/gorilla/mux", ("v1.7.4", "v1.8.0", "v1.8.1")),
 )
+_REAL_CHANGING: Final = Package("github.com/gorilla/mux", ("v1.7.4", "v1.8.0", "v1.8.1"))
 _REAL_TOOLS: Final = (
     Package("golang.org/x/tools/cmd/stringer", ("v0.36.0", "v0.37.0", "v0.38.0")),
     Package("github.com/cpuguy83/go-md2man/v2", ("v2.0.5", "v2.0.6", "v2.0.7")),
 )
+
+
+def go_mod(path: str) -> str:
+    return f"module {path}\n\n{GO_LINE}\n"
+
+
+def list_versions(modules: Path, path: str, versions: Sequence[str]) -> None:
+    """Replace a version list in `modules`. If it is a symbolic link, its target stays as it is."""
+    draft = modules / path / "@v/list.new"
+    draft.write_text("".join(f"{version}\n" for version in versions))
+    draft.replace(draft.with_name("list"))
 
 
 def go_source(package: str, *imports: str) -> str:
@@ -82,8 +95,9 @@ def synthetic_catalog(directory: Path) -> Catalog:
     publisher.log = ForkableLog(PUBLIC_NAME, "day")
     libraries = [f"example.org/lib{number}" for number in range(_LIBRARIES)]
     tools = [f"example.org/tool{number}" for number in range(_TOOLS)]
+    changing = "example.org/changing"
     published = []
-    for path in (*libraries, *tools):
+    for path in (*libraries, *tools, changing):
         published.append(_publish(publisher, f"{path}-unused", VERSIONS[0]))
         for version in VERSIONS:
             dependency = _publish(publisher, f"{path}-dep", version)
@@ -96,6 +110,7 @@ def synthetic_catalog(directory: Path) -> Catalog:
         "go build -trimpath ./...",  # The flag lets every module cache use the same compiled packages.
         [Package(f"{path}/sub" if number % 2 else path, VERSIONS) for number, path in enumerate(libraries)],
         [Package(f"{path}/cmd/tool", VERSIONS) for path in tools],
+        Package(changing, VERSIONS),
     )
 
 
@@ -127,7 +142,7 @@ def real_catalog(cache: Path, environ: Mapping[str, str], upstream: str | None) 
         _write_version_lists(data / "modules")
         (data / "modules").rename(modules)
         shutil.rmtree(data)
-    return Catalog(modules, PUBLIC_KEY, "go build -n ./...", _REAL_LIBRARIES, _REAL_TOOLS)
+    return Catalog(modules, PUBLIC_KEY, "go build -n ./...", _REAL_LIBRARIES, _REAL_TOOLS, _REAL_CHANGING)
 
 
 def _download(data: Path, environ: Mapping[str, str], upstream: str | None) -> None:
@@ -146,7 +161,7 @@ def _download(data: Path, environ: Mapping[str, str], upstream: str | None) -> N
 
 
 def _download_commands() -> Iterable[str]:
-    for package in (*_REAL_LIBRARIES, *_REAL_TOOLS):
+    for package in (*_REAL_LIBRARIES, *_REAL_TOOLS, _REAL_CHANGING):
         for version in package.versions:
             yield (
                 f"printf 'module m\\n{GO_LINE}\\ntool {package.path}\\n' >go.mod && go get {package.path}@{version}"

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.site import PRIVATE_PATTERN, Place
+from simulations.lab.day.site import Place
 from simulations.lab.day.work import Command
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class Result:
     """The result of one check. `failure` is empty if it passed.
 
     `seconds` is the time that a member's command took, and `waited` the part of it in which neither the command nor
-    a node was using a processor.
+    a node was using a processor. `exception` names the exception to a rule without which the check would have failed.
     """
 
     check: str
@@ -50,6 +50,7 @@ class Result:
     failure: str
     seconds: float = 0.0
     waited: float = 0.0
+    exception: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,8 +157,7 @@ class Outage:
                     self.results.append(Result(MIXED, kind, member.name, subject, self._build_alone(member, command)))
 
     def check_privacy(self) -> None:
-        leaked = [path for path in self._site.upstream.tally() if PRIVATE_PATTERN in path]
-        self.results.append(Result(PRIVACY, "requests", "the upstream", "its log", " ".join(leaked)))
+        self.results.append(Result(PRIVACY, "requests", "the upstream", "its log", " ".join(self._site.leaks())))
 
     def _build_alone(self, member: Workstation, command: Command) -> str:
         if (member, command) not in self._alone:
@@ -193,7 +193,7 @@ def _failure(directory: Path) -> str:
 
 
 def _describe(run: Run) -> str:
-    return f"`{run.command.line}` (line {run.step}, {run.member.name})"
+    return f"`{run.command.line}` (line {run.step}, {run.member.name}, tree {run.command.source.name})"
 
 
 def _saved_disk(member: Workstation) -> Path:

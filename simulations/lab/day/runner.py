@@ -1,7 +1,8 @@
 """Runs one day for each seed, and reports the results.
 
 A day has four parts: random work, a pause in which everyone is online, a little more work, and the outage. A command
-must work during the outage if its member ran it before the pause or is still online.
+must work during the outage if its member ran it before the pause or is still online. The random work includes
+the episodes of `troubled_work.py`.
 """
 
 from __future__ import annotations
@@ -13,13 +14,17 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing import get_context
+from statistics import median
 from textwrap import indent
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT
 from simulations.lab.day.outage import IN_CI, MIXED, ON_MEMBER, PRIVACY, Outage, Result
-from simulations.lab.day.site import FAILURES, MEMBERS, Place, Programs, copy_checkout, copy_go, open_site
+from simulations.lab.day.site import MEMBERS, Place, Programs, copy_checkout, copy_go, open_site
+from simulations.lab.day.trouble import OUTAGES, Kind, Server, Trouble
+from simulations.lab.day.troubled_work import Episode, TroubledWork, random_episodes
+from simulations.lab.day.twin_rules import EXCEPTIONS, TRAFFIC, excess_bytes, judge
 from simulations.lab.day.work import Workday
 
 if TYPE_CHECKING:
@@ -28,6 +33,7 @@ if TYPE_CHECKING:
 
     from simulations.lab.day.catalog import Catalog
     from simulations.lab.day.site import Site
+    from simulations.lab.day.twin import Comparison
 
 COPY_TIME: Final = 120.0  # Seconds for which everyone is online after the day's work.
 STEPS: Final = 17  # Enough for each kind of work to come up.
@@ -39,12 +45,17 @@ _COMPLETION: Final = "the day runs to its end"
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What all seeds have in common. In a mixed team, every second member runs an older version."""
+    """What all seeds have in common. In a mixed team, every second member runs an older version.
+
+    Each seed chooses its own `episodes` if they are None. Without `has_outage`, the day ends after the random work.
+    """
 
     catalog: Catalog
     programs: Programs
     steps: int
     is_mixed: bool
+    episodes: Sequence[Episode] | None = None
+    has_outage: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +66,7 @@ class Day:
     is_mixed: bool
     history: list[str] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
+    comparisons: list[Comparison] = field(default_factory=list)
 
     @property
     def failures(self) -> list[Result]:
@@ -64,10 +76,9 @@ class Day:
 
     def describe(self) -> str:
         """Return one line if the day passed, and otherwise its history and its failures too."""
-        commands = [result for result in self.results if result.check in (ON_MEMBER, IN_CI)]
-        worked = sum(not result.failure for result in commands)
+        compared = sum(len(comparison.pairs) for comparison in self.comparisons)
         verdict = "FAILED" if self.failures else "passed"
-        lines = [f"seed {self.seed} {verdict}: {worked} of {len(commands)} commands worked"]
+        lines = [f"seed {self.seed} {verdict}: {compared} commands beside the twin; {_outage_counts([self])}"]
         lines += self.history if self.failures else []
         for result in self.failures:
             lines += [f"{result.check}: {result.machine}: {result.subject}", indent(result.failure, "    ")]
@@ -82,7 +93,7 @@ def make_plan(
     second = first if older is None else copy_checkout(older, directory / "old", catalog.sumdb_key)
     checkouts = {name: second if number % 2 else first for number, name in enumerate(MEMBERS)}
     programs = Programs(copy_go(go, directory / "go", catalog.sumdb_key), checkouts)
-    return Plan(catalog, programs, steps, is_mixed=older is not None)
+    return Plan(catalog, programs, steps, is_mixed=older is not None, episodes=None if older is None else ())
 
 
 def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterator[Day]:
@@ -97,29 +108,43 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
         day = Workday(site, plan.catalog, rng, has_vpn=not plan.is_mixed)
         outage = Outage(site, day)
         try:
-            _work_until_outage(plan, site, day, outage, rng)
-            outage.isolate_saved_disks()
-            outage.check_claims()
-            if plan.is_mixed:
-                outage.check_copies_between_versions()
+            outage.results.append(_work(plan, site, day, random.Random(f"trouble {seed}")))
+            if plan.has_outage:
+                _run_outage(plan, site, day, outage, rng)
             outage.check_privacy()
         except BenchFailed as error:
             outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
-    return Day(seed, plan.is_mixed, day.history, outage.results)
+    judged = [result for comparison in day.comparisons for result in judge(comparison)]
+    return Day(seed, plan.is_mixed, day.history, [*judged, *outage.results], day.comparisons)
 
 
-def _work_until_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
+def _work(plan: Plan, site: Site, day: Workday, rng: random.Random) -> Result:
+    """Alternate between the team's work and the episodes. Check all traffic so far, also that between commands."""
+    troubled = TroubledWork(site, day, plan.catalog, rng)
+    episodes = list(random_episodes(rng) if plan.episodes is None else plan.episodes)
     day.begin()
-    day.work(plan.steps)
+    for _ in day.work(plan.steps):
+        if episodes and site.twinned in site.online():
+            troubled.play(episodes.pop(0))
     day.gather()
+    for episode in episodes:
+        troubled.play(episode)
+    troubled.finish()
+    sent = site.servers.git_bytes()
+    excess = excess_bytes(sent[site.twinned.name], sent[site.twin.name], max(len(day.comparisons), plan.steps))
+    return Result(TRAFFIC, "whole day", site.twinned.name, "the whole day", excess)
+
+
+def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
     day.note("everyone", f"is online for {COPY_TIME:.0f} s")
     time.sleep(COPY_TIME)
     copied = len(day.runs)
     day.work_late(0 if plan.is_mixed else _LATE_STEPS)
 
-    proxy, git_host = (rng.choice(list(FAILURES)) for _ in range(2))
-    day.note("outage", f"the module proxy {proxy}, and the Git host {git_host}")
-    site.fail(proxy, git_host)
+    for server in Server:
+        trouble = Trouble(rng.choice(OUTAGES), server=server)
+        day.note("outage", str(trouble))
+        site.servers.start(trouble)
     laptops = [member for member in site.members if member is not site.desktop]
     for member in rng.sample(laptops, rng.choice([0, 1, 1, 1, 2])):
         day.go_to(member, Place.OFFLINE)
@@ -133,18 +158,57 @@ def _work_until_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng
     outage.repeat_on_members(rng.sample(attempts, len(attempts)))
     outage.repeat_in_ci(rng.sample(runs, len(runs)))
 
+    outage.isolate_saved_disks()
+    outage.check_claims()
+    if plan.is_mixed:
+        outage.check_copies_between_versions()
+
 
 def table(days: Sequence[Day]) -> list[tuple[str, ...]]:
     """Return the number of passed checks of each kind."""
     results = [result for day in days for result in day.results]
     totals = Counter((result.check, result.kind) for result in results)
     passed = Counter((result.check, result.kind) for result in results if not result.failure)
-    rows = [(*key, str(passed[key]), str(total)) for key, total in sorted(totals.items())]
-    return [("check", "kind", "passed", "of"), *rows]
+    excepted = Counter((result.check, result.kind) for result in results if result.exception)
+    rows = [(*key, str(passed[key]), str(total), str(excepted[key] or "")) for key, total in sorted(totals.items())]
+    return [("check", "kind", "passed", "of", "by an exception"), *rows]
+
+
+def twin_table(days: Sequence[Day]) -> list[tuple[str, ...]]:
+    """Return the totals of the member and its twin. The times are of the commands that succeeded on both."""
+    comparisons = [comparison for day in days for comparison in day.comparisons]
+    pairs = [pair for comparison in comparisons for pair in comparison.pairs]
+    successes = sum(not pair.member.status for pair in pairs), sum(not pair.twin.status for pair in pairs)
+    sent = sum(it.member_bytes for it in comparisons), sum(it.twin_bytes for it in comparisons)
+    rows = [
+        (f"{len(pairs)} commands", "member", "twin"),
+        ("succeeded", *map(str, successes)),
+        ("from the Git host", *(f"{count / 1e6:.1f} MB" for count in sent)),
+    ]
+    for name, kinds in (("without trouble", {Kind.NONE}), ("with trouble", set(Kind) - {Kind.NONE})):
+        some = [pair for it in comparisons if it.trouble.kind in kinds for pair in it.pairs]
+        times = [(it.member.seconds, it.twin.seconds) for it in some if it.member.status == it.twin.status == 0]
+        if columns := list(zip(*times, strict=True)):
+            rows.append((f"median time {name}", *(f"{median(column):.2f} s" for column in columns)))
+            rows.append((f"worst time {name}", *(f"{max(column):.2f} s" for column in columns)))
+    return rows
+
+
+def _outage_counts(days: Sequence[Day]) -> str:
+    """Count the distinct commands of each day, and their runs. A command worked if it did so on every machine."""
+    runs = [(day.seed, result) for day in days for result in day.results if result.check in (ON_MEMBER, IN_CI)]
+    if not runs:
+        return "no final outage"
+    commands = {(seed, result.subject) for seed, result in runs}
+    failed = [(seed, result.subject) for seed, result in runs if result.failure]
+    return (
+        f"in the final outage, {len(commands.difference(failed))} of {len(commands)} distinct commands worked"
+        f" on every machine ({len(runs) - len(failed)} of {len(runs)} runs)"
+    )
 
 
 def summary(days: Sequence[Day]) -> str:
-    commands = [result for day in days for result in day.results if result.check in (ON_MEMBER, IN_CI)]
+    exceptions = Counter(result.exception for day in days for result in day.results)
     first: dict[tuple[int, str], float] = {}
     later = []
     for day in days:
@@ -155,7 +219,8 @@ def summary(days: Sequence[Day]) -> str:
                 first[day.seed, result.machine] = result.waited
     lines = [
         f"{sum(not day.failures for day in days)} of {len(days)} seeds passed",
-        f"{sum(not result.failure for result in commands)} of {len(commands)} commands worked",
+        *(f"exceptions because {reason}: {exceptions[reason]}" for reason in EXCEPTIONS),
+        _outage_counts(days),
     ]
     for name, waits, target in (("first", [*first.values()], FIRST_WAIT_TARGET), ("later", later, LATER_WAIT_TARGET)):
         lines.append(

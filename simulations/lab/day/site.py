@@ -1,4 +1,4 @@
-"""The machines of the `day` scenario, the places where they can be, and the servers that fail."""
+"""The machines of the `day` scenario, the places where they can be, and their servers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import struct
 import subprocess
 import sys
 import threading
+from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -22,10 +23,12 @@ from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
 from p2pmods.version import STAMP_FILE, find_version
 from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage
-from simulations.lab import code_host
+from simulations.lab.day.trouble import Servers
 from simulations.lab.external_services import CODE_HOST, code_host_names, running_code_host
 from simulations.lab.machines import PORT, base_environ, running_upstream
+from simulations.lab.name_server import running_name_server
 from simulations.lab.netns import in_namespace, open_lab
+from simulations.lab.ssh_host import running_ssh_host
 from simulations.lab.workstation import Workstation
 
 if TYPE_CHECKING:
@@ -37,8 +40,16 @@ if TYPE_CHECKING:
 
 MEMBERS: Final = ("ada", "bob", "cy", "dan")
 DESKTOP: Final = "bob"  # The member that never leaves the office. CI jobs connect to it.
+TWINNED: Final = "ada"  # The member whose commands the twin runs too.
 PRIVATE_PATTERN: Final = f"{CODE_HOST}/acme"
-FAILURES: Final = {"refuses": "reject with tcp reset", "drops packets": "drop"}  # With their nftables verdicts.
+HTTPS_REPOSITORY: Final = f"{PRIVATE_PATTERN}/mono-https"
+SSH_REPOSITORY: Final = f"{PRIVATE_PATTERN}/mono-ssh"
+_PROXY_NAME: Final = "proxy.lab.example"
+_USER_SETUP: Final = (
+    f"go telemetry off && go env -w GOPRIVATE={PRIVATE_PATTERN} GOPROXY=http://{_PROXY_NAME}:{PORT},direct"
+    f" && git config --global url.git@{SSH_REPOSITORY.replace('/', ':', 1)}.insteadOf https://{SSH_REPOSITORY}.git"
+)
+_LAPTOP_CORES: Final = {"GOMAXPROCS": "8"}  # This also sets how many requests `go` makes at a time.
 _UPLINK_MBIT: Final = 200.0
 _TUNSETIFF: Final = 0x400454CA
 _TUN_FLAGS: Final = 0x1001  # IFF_TUN | IFF_NO_PI
@@ -59,7 +70,7 @@ class Place(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """The `go` command, and the checkout of p2pmods for each machine."""
+    """The `go` command, and the checkout of p2pmods for each member."""
 
     go: Path
     checkouts: Mapping[str, Path]
@@ -97,22 +108,30 @@ def _replace_key(file: Path, key: str) -> None:
 
 
 class Site:
-    """The team's members, a CI runner, and a contributor who does not use p2pmods.
+    """The team's members, a CI runner, and a contributor and a twin who do not use p2pmods.
 
-    `repositories` is the Git host's directory, and `places` says where each member is.
+    `repositories` is the Git host's directory, and `modules` the proxy's. `places` says where each member is.
     """
 
-    def __init__(self, lab: Lab, base: Path, machines: Mapping[str, Workstation], upstream: RunningUpstream) -> None:
+    def __init__(
+        self, lab: Lab, base: Path, machines: Mapping[str, Workstation], upstream: RunningUpstream, servers: Servers
+    ) -> None:
         self.base = base
         self.repositories = base / "repositories"
-        self.members = [machines[name] for name in MEMBERS]
+        self.modules = base / "modules"
+        self.members = [machines[name] for name in MEMBERS if name in machines]
+        self.twinned = machines[TWINNED]
+        self.twin = machines["twin"]
         self.desktop = machines[DESKTOP]
         self.runner = machines["ci"]
         self.contributor = machines["contributor"]
         self.upstream = upstream
+        self.servers = servers
         self.places = dict.fromkeys(self.members, Place.OFFICE)
         self._lab = lab
         self._tunnels = {member: ExitStack() for member in self.members}
+        servers.meter(self.twinned.name, [self.twinned.host.address, f"{self._home_network(self.twinned)}.0/24"])
+        servers.meter(self.twin.name, [self.twin.host.address])
 
     def online(self) -> list[Workstation]:
         return [member for member in self.members if self.places[member] is not Place.OFFLINE]
@@ -129,7 +148,7 @@ class Site:
             _shell(host, f"ip addr add {host.address}/24 dev eth0")
             host.plug_in()
         elif place is Place.HOME:
-            home, vpn = f"192.168.{number}", f"10.8.{number}"
+            home, vpn = self._home_network(member), f"10.8.{number}"
             _shell(router, f"ip addr add {home}.1/24 dev port{number}")
             _shell(host, f"ip addr add {home}.23/24 dev eth0 && ip link set eth0 up")
             _shell(host, f"ip route add default via {home}.1")
@@ -139,15 +158,13 @@ class Site:
             _shell(host, "ip route add 10.0.0.0/8 dev tun0")
         self.places[member] = place
 
-    def fail(self, proxy: str, git_host: str) -> None:
-        """Make the module proxy and the Git host fail, each in one of the ways in FAILURES."""
-        self._lab.upstream.run(
-            "nft",
-            "add table ip outage; add chain ip outage input { type filter hook input priority 0; };"
-            f" add rule ip outage input tcp dport {PORT} {FAILURES[proxy]};"
-            f" add rule ip outage input tcp dport {{ {code_host.PORT}, {code_host.INSECURE_PORT} }}"
-            f" {FAILURES[git_host]}",
-        )
+    def _home_network(self, member: Workstation) -> str:
+        return f"192.168.{self.members.index(member) + 1}"
+
+    def leaks(self) -> Counter[str]:
+        """Count the requests for private paths that the proxy and its checksum database have received."""
+        tallies = self.upstream.tally()
+        return Counter({path: tally["requests"] for path, tally in tallies.items() if PRIVATE_PATTERN in path})
 
     def node_cpu(self) -> float:
         """Return the CPU seconds that the members' nodes have used."""
@@ -155,7 +172,7 @@ class Site:
         return sum(usage.cpu for usage in usages if usage is not None)
 
     def close(self) -> None:
-        for host in self._lab.hosts:
+        for host in (*self._lab.hosts, self._lab.upstream):
             host.kill_processes()
         for tunnel in self._tunnels.values():
             tunnel.close()
@@ -169,25 +186,32 @@ def open_site(base: Path, catalog: Catalog, programs: Programs) -> Iterator[Site
     environ = base_environ(programs.go)
     if sys.dont_write_bytecode:  # Python would compile the copies of p2pmods at every start.
         environ |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(base.with_name("bytecode"))}
-    names = (*MEMBERS, "ci", "contributor")
+    environ["PATH"] = f"{base / 'ssh'}{os.pathsep}{environ['PATH']}"
+    names = (*programs.checkouts, "ci", "contributor", "twin")
     with (
         open_lab(len(names), uplink_mbit=_UPLINK_MBIT) as lab,
-        code_host_names(lab, PUBLIC_NAME),
+        code_host_names(lab, PUBLIC_NAME, _PROXY_NAME),
         running_code_host(lab, base, environ) as (_, tls_environ),
-        running_upstream(lab, catalog.modules, environ) as upstream,
+        running_ssh_host(lab.upstream, base / "ssh", base / "repositories", environ),
+        running_upstream(lab, base / "modules", environ) as upstream,
+        ExitStack() as stack,
     ):
+        shutil.copytree(catalog.modules.resolve(), base / "modules", copy_function=os.symlink)
         lab.router.run("nft", _HOME_FIREWALL)
         # A bridge otherwise takes the address of one of its ports, and changes it when that laptop leaves.
         lab.router.run("ip", "link", "set", "room", "address", "02:00:00:00:00:01")
         machines = {}
+        name_servers = []
         for name, host in zip(names, lab.hosts, strict=True):
             checkout = programs.checkouts.get(name, programs.checkouts[MEMBERS[0]])
-            machine = Workstation(
-                replace(host, hostname=name), base / name, programs.go, environ | tls_environ, checkout
-            )
-            machine.shell(f"go telemetry off && go env -w GOPRIVATE={PRIVATE_PATTERN}", machine.directory)
+            settings = environ | tls_environ
+            if name in (TWINNED, "twin"):
+                settings |= _LAPTOP_CORES
+                name_servers.append(stack.enter_context(running_name_server(host)))
+            machine = Workstation(replace(host, hostname=name), base / name, programs.go, settings, checkout)
+            machine.shell(_USER_SETUP, machine.directory)
             machines[name] = machine
-        site = Site(lab, base, machines, upstream)
+        site = Site(lab, base, machines, upstream, Servers(lab.upstream, base / "repositories", name_servers))
         try:
             yield site
         finally:

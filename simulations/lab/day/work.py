@@ -8,15 +8,18 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.catalog import GO_LINE, VERSIONS, Package, go_source
+from simulations.bench.children import BenchFailed
+from simulations.lab.day.catalog import VERSIONS, Package, go_mod, go_source
 from simulations.lab.day.site import PRIVATE_PATTERN, Place
+from simulations.lab.day.trouble import NO_TROUBLE, Kind, Trouble
+from simulations.lab.day.twin import Comparison, Job, compare
 from simulations.lab.team_setup import find_invite
 from simulations.lab.workstation import TEAM
 from simulations.virtual.git_repos import GitHost, git
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
     from simulations.lab.day.catalog import Catalog
@@ -58,12 +61,14 @@ class Workday:
 
     `runs` has the commands that must work later, and `builds` the command with which each member last built each of
     its directories. Neither depends on any output of p2pmods. A command that fails raises BenchFailed.
+    `comparisons` has every `go` command of the member that has a twin.
     """
 
     def __init__(self, site: Site, catalog: Catalog, rng: random.Random, *, has_vpn: bool) -> None:
         self.history: list[str] = []
         self.runs: list[Run] = []
         self.builds: dict[Workstation, dict[Path, str]] = {member: {} for member in site.members}
+        self.comparisons: list[Comparison] = []
         self.ci_value = ""
         self.build_line = catalog.build
         self._site = site
@@ -83,13 +88,20 @@ class Workday:
         """Add a line to the history."""
         self.history.append(f"{len(self.history) + 1:3} {time.monotonic() - self._start:4.0f} s  {who}: {text}")
 
+    def compare(self, jobs: Sequence[Job], trouble: Trouble = NO_TROUBLE) -> Comparison:
+        """Run commands at once on the twin and its member, and record the results, even if they are failures."""
+        lines = " & ".join(f"{job.directory.name}$ {job.line}" for job in jobs)
+        self.note(self._site.twinned.name, lines if trouble.kind is Kind.NONE else f"{lines} ({trouble})")
+        self.comparisons.append(compare(self._site, len(self.history), jobs, trouble))
+        return self.comparisons[-1]
+
     def begin(self) -> None:
         """Fill the Git host, and set up the team with one command per machine."""
         host = GitHost(self._site.repositories)
         for number in range(_PRIVATE_LIBRARIES):
             path = f"{PRIVATE_PATTERN}/lib{number}"
             for version in VERSIONS:
-                files = {"go.mod": _go_mod(path), "lib.go": go_source("lib"), "sub/sub.go": go_source("sub")}
+                files = {"go.mod": go_mod(path), "lib.go": go_source("lib"), "sub/sub.go": go_source("sub")}
                 host.commit(path, {**files, "VERSION": version}, version)
         for name in _REPOSITORIES:
             self._create_repository(name)
@@ -100,24 +112,27 @@ class Workday:
         self.ci_value = first.p2pmods("team", "invite", "--ci", "ci", "--address", self._site.desktop.host.address)
         self.ci_value = self.ci_value.split()[-1]
 
-    def work(self, steps: int) -> None:
-        """Let random members do random things. Each kind of work comes up once before any comes up again."""
+    def work(self, steps: int) -> Iterator[None]:
+        """Let random members do random things, and yield after each. No kind repeats until all have come up."""
         actions = [*self._coding(), self.tag, self.branch, self.fetch, self.fetch, self.clean, self.move, self.move]
-        self._perform(actions, steps)
+        for action in self._deal(actions, steps):
+            action(self._rng.choice(self._site.online()))
+            yield
 
     def work_late(self, steps: int) -> None:
         """Like `work`, but only with things that the member's own machine can repeat without time for copying."""
-        self._perform(self._coding(), steps)
+        for action in self._deal(self._coding(), steps):
+            action(self._rng.choice(self._site.online()))
 
     def _coding(self) -> list[Action]:
         in_repository = [self.add, self.add, self.upgrade, self.query, self.generate]
         return [*in_repository, self.run_tool, self.try_module, self.use_modfile, self.use_workspace, self.publish]
 
-    def _perform(self, actions: Sequence[Action], steps: int) -> None:
+    def _deal(self, actions: Sequence[Action], steps: int) -> Iterator[Action]:
         deck: list[Action] = []
         for _ in range(steps):
             deck = deck or self._rng.sample(actions, len(actions))
-            deck.pop()(self._rng.choice(self._site.online()))
+            yield deck.pop()
 
     def gather(self) -> None:
         """Bring every member online, and record the tags and branches that the members' clones have."""
@@ -139,7 +154,7 @@ class Workday:
     def add(self, member: Workstation) -> None:
         clone = self._pull(member)
         self._add_dependency(member, clone, [*self._catalog.libraries, *self._private * 2])
-        self._build(member, clone)
+        self.build(member, clone)
         self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
 
     def upgrade(self, member: Workstation) -> None:
@@ -149,25 +164,25 @@ class Workday:
             member, clone, "upgrade", f"go get {package.path}@{self._rng.choice(['latest', package.versions[-1]])}"
         )
         self._go(member, clone, "upgrade", "go mod tidy")
-        self._build(member, clone)
+        self.build(member, clone)
         self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
 
     def branch(self, member: Workstation) -> None:
         clone = self._pull(member)
-        self._shell(member, clone, f"git switch -q -c {self._name('feature')}")
+        self._shell(member, clone, f"git switch -q -c {self.name('feature')}")
         self._add_dependency(member, clone, [*self._catalog.libraries, *self._private * 2])
-        self._build(member, clone)
+        self.build(member, clone)
         self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD && git switch -q main")
 
     def tag(self, member: Workstation) -> None:
-        clone, version = self._pull(member), self._name("v2.0.")
+        clone, version = self._pull(member), self.name("v2.0.")
         self._shell(member, clone, f"git tag {version} && git push -q origin {version}")
 
     def fetch(self, member: Workstation) -> None:
         """Fetch a commit of the contributor's with a new dependency, and do not build it."""
         clone, contributor = self._pull(member), self._site.contributor
         work = contributor.directory / "src" / clone.name
-        targets = [("origin", "main"), ("origin", self._name("bot")), ("upstream", "main")]
+        targets = [("origin", "main"), ("origin", self.name("bot")), ("upstream", "main")]
         remote, branch = self._rng.choice(targets if clone.name == _FORK else targets[:-1])
         self._shell(contributor, work, f"git fetch -q {remote} && git reset -q --hard {remote}/main")
         self._add_dependency(contributor, work, self._catalog.libraries)
@@ -197,20 +212,20 @@ class Workday:
             time.sleep(max(self._moved_at + RECONNECT_TIME - time.monotonic(), 0))
         for packages in (self._catalog.libraries, published or self._private):
             self._add_dependency(member, directory, packages)
-        self._build(member, directory)
+        self.build(member, directory)
 
     def use_modfile(self, member: Workstation) -> None:
         directory = self._module(self._directory(member, "tools"))
         shutil.copy(directory / "go.mod", directory / "tools.mod")
         self._go(member, directory, "tool", f"go get -modfile=tools.mod -tool {self._tool()}")
-        self._build(member, directory, "go build -n -modfile=tools.mod tool")
+        self.build(member, directory, "go build -n -modfile=tools.mod tool")
 
     def use_workspace(self, member: Workstation) -> None:
         directory = self._directory(member, "workspace")
         for name in ("a", "b"):
             self._add_dependency(member, self._module(directory / name), self._catalog.libraries)
         self._shell(member, directory, "go work init a b")
-        self._build(member, directory, self.build_line.replace("./...", "./a/... ./b/..."))
+        self.build(member, directory, self.build_line.replace("./...", "./a/... ./b/..."))
 
     def publish(self, member: Workstation) -> None:
         """Publish a private module that is on no Git host."""
@@ -226,10 +241,16 @@ class Workday:
     def clean(self, member: Workstation) -> None:
         for cache in self._rng.sample(["go", "p2pmods"], self._rng.randint(1, 2)):
             if cache == "go":
-                self._shell(member, member.directory, "go clean -modcache")
+                self.clean_module_cache(member)
             else:
                 self.note(member.name, "p2pmods clean")
                 member.p2pmods("clean")
+
+    def clean_module_cache(self, member: Workstation) -> None:
+        if member is self._site.twinned:
+            self._succeed_beside_twin(Job(self._directory(member, "empty"), "go clean -modcache"))
+        else:
+            self._shell(member, member.directory, "go clean -modcache")
 
     def move(self, _: Workstation) -> None:
         """Move one laptop. One that was offline comes back first."""
@@ -278,7 +299,7 @@ class Workday:
             self._shell(member, member.directory, f"git clone -q {_url(name)} src/{name}")
             if name == _FORK:
                 self._shell(member, clone, f"git remote add -f upstream {_url(f'{name}-upstream')}")
-        self._build(member, clone)
+        self.build(member, clone)
         return clone
 
     def _record_refs(self, member: Workstation, clone: Path) -> None:
@@ -302,37 +323,45 @@ class Workday:
         self._import(machine, directory, package, self._rng.choice(versions))
 
     def _import(self, machine: Workstation, directory: Path, package: Package, version: str) -> None:
-        (directory / f"{self._name('import')}.go").write_text(go_source("app", package.path))
+        (directory / f"{self.name('import')}.go").write_text(go_source("app", package.path))
         self._go(machine, directory, "add", f"go get {package.path}@{version}")
 
     def _tool(self) -> str:
         tool = self._rng.choice(self._catalog.tools)
         return f"{tool.path}@{self._rng.choice(tool.versions)}"
 
-    def _name(self, prefix: str) -> str:
+    def name(self, prefix: str) -> str:
+        """Return a name that is unique in this day."""
         self._names += 1
         return f"{prefix}{self._names}"
 
     def _directory(self, member: Workstation, prefix: str) -> Path:
-        directory = member.directory / "src" / self._name(prefix)
+        directory = member.directory / "src" / self.name(prefix)
         directory.mkdir(parents=True)
         return directory
 
     def _module(self, directory: Path) -> Path:
         directory.mkdir(parents=True, exist_ok=True)
-        (directory / "go.mod").write_text(_go_mod(f"{PRIVATE_PATTERN}/{directory.name}"))
+        (directory / "go.mod").write_text(go_mod(f"{PRIVATE_PATTERN}/{directory.name}"))
         (directory / "app.go").write_text(go_source("app"))
         return directory
 
-    def _build(self, member: Workstation, directory: Path, line: str = "") -> None:
+    def build(self, member: Workstation, directory: Path, line: str = "") -> None:
         self.builds[member][directory] = line or self.build_line
         self._go(member, directory, "build", line or self.build_line)
 
     def _go(self, machine: Workstation, directory: Path, kind: str, line: str) -> None:
-        self.note(machine.name, f"{directory.name}$ {line}")
         if machine in self._site.members:
-            self._record(machine, directory, kind, line)
-        machine.shell(line, directory)
+            self.runs.append(Run(Command(kind, line, self.snapshot(directory)), machine, len(self.history) + 1))
+        if machine is self._site.twinned:
+            self._succeed_beside_twin(Job(directory, line))
+        else:
+            self._shell(machine, directory, line)
+
+    def _succeed_beside_twin(self, job: Job) -> None:
+        outcome = self.compare([job]).pairs[0].member
+        if outcome.status:
+            raise BenchFailed(f"{self._site.twinned.name}: {job.line}: {outcome.output.strip()[-600:]}")
 
     def _record(self, member: Workstation, directory: Path, kind: str, line: str) -> None:
         self.runs.append(Run(Command(kind, line, self.snapshot(directory)), member, len(self.history)))
@@ -340,10 +369,6 @@ class Workday:
     def _shell(self, machine: Workstation, directory: Path, line: str) -> None:
         self.note(machine.name, f"{directory.name}$ {line.replace(_COMMIT, 'git commit')}")
         machine.shell(line, directory)
-
-
-def _go_mod(path: str) -> str:
-    return f"module {path}\n\n{GO_LINE}\n"
 
 
 def _url(repository: str) -> str:

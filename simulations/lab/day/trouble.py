@@ -1,0 +1,119 @@
+"""The ways in which the servers of the `day` scenario slow down or fail, and a meter for the Git host's traffic."""
+
+from __future__ import annotations
+
+import json
+import threading
+from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final
+
+from simulations.lab import code_host, machines, ssh_host
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from simulations.lab.name_server import NameServer
+    from simulations.lab.netns import Host
+
+
+class Server(StrEnum):
+    PROXY = "the module proxy"
+    GIT = "the Git host"
+
+
+class Kind(StrEnum):
+    """A kind of trouble. A gap drops packets for a fixed time, and an outage lasts until the command has ended."""
+
+    NONE = "no trouble"
+    SLOW_LOOKUPS = "slow name lookups"
+    SLOW_GIT = "slow Git host"
+    GAP = "gap"
+    REFUSES = "refuses"
+    DROPS = "drops packets"
+
+
+OUTAGES: Final = (Kind.REFUSES, Kind.DROPS)
+_VERDICTS: Final = {Kind.REFUSES: "reject with tcp reset", Kind.DROPS: "drop", Kind.GAP: "drop"}
+_PORTS: Final = {
+    Server.PROXY: f"{machines.PORT}",
+    Server.GIT: f"{{ {code_host.PORT}, {code_host.INSECURE_PORT}, {ssh_host.PORT} }}",
+}
+_CHAINS: Final = (
+    "add table ip servers; add chain ip servers input { type filter hook input priority 0; };"
+    " add chain ip servers output { type filter hook output priority 0; }"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Trouble:
+    """`seconds` is the delay of each response, or the length of a gap. A gap or an outage affects only `server`."""
+
+    kind: Kind = Kind.NONE
+    seconds: float = 0.0
+    server: Server = Server.GIT
+
+    def __str__(self) -> str:
+        if self.kind in OUTAGES:
+            return f"{self.server} {self.kind}"
+        if self.kind is Kind.GAP:
+            return f"{self.server} is silent for {self.seconds:g} s"
+        return f"{self.kind}, {self.seconds:g} s each" if self.seconds else self.kind
+
+
+NO_TROUBLE: Final = Trouble()
+
+
+class Servers:
+    """Controls the servers on `host`, and the machines' name servers."""
+
+    def __init__(self, host: Host, repositories: Path, name_servers: Sequence[NameServer]) -> None:
+        self._host = host
+        self._delay_file = repositories / code_host.DELAY_FILE
+        self._name_servers = name_servers
+        host.run("nft", _CHAINS)
+
+    def meter(self, name: str, addresses: Sequence[str]) -> None:
+        """Start to count the bytes that the Git host sends to a machine with these addresses."""
+        packets = f"ip daddr {{ {', '.join(addresses)} }} tcp sport {_PORTS[Server.GIT]}"
+        self._host.run(
+            "nft", f"add counter ip servers {name}; add rule ip servers output {packets} counter name {name}"
+        )
+
+    def git_bytes(self) -> Mapping[str, int]:
+        """Return the count for each metered machine, which includes the packets' headers."""
+        items = json.loads(self._host.output("nft", "--json", "list", "counters"))["nftables"]
+        return {item["counter"]["name"]: item["counter"]["bytes"] for item in items if "counter" in item}
+
+    def start(self, trouble: Trouble) -> None:
+        if trouble.kind is Kind.SLOW_LOOKUPS:
+            self._delay_lookups(trouble.seconds)
+        elif trouble.kind is Kind.SLOW_GIT:
+            self._delay_file.write_text(str(trouble.seconds))
+        elif verdict := _VERDICTS.get(trouble.kind):
+            self._host.run("nft", f"add rule ip servers input tcp dport {_PORTS[trouble.server]} {verdict}")
+
+    @contextmanager
+    def having(self, trouble: Trouble) -> Iterator[None]:
+        """Cause trouble for the duration of the block. A gap may end earlier."""
+        self.start(trouble)
+        timer = threading.Timer(trouble.seconds, self._recover)
+        if trouble.kind is Kind.GAP:
+            timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            if trouble.kind is not Kind.NONE:
+                self._recover()
+
+    def _recover(self) -> None:
+        self._delay_lookups(0)
+        self._delay_file.write_text("")
+        self._host.run("nft", "flush chain ip servers input")
+
+    def _delay_lookups(self, seconds: float) -> None:
+        for server in self._name_servers:
+            server.delay = seconds

@@ -1,0 +1,126 @@
+"""The rules by which a member must match its twin. They use only the scenario's record, and no code of p2pmods."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from typing import TYPE_CHECKING, Final
+
+from simulations.lab.day.outage import PRIVACY, Result
+from simulations.lab.day.site import PRIVATE_PATTERN, TWINNED
+from simulations.lab.day.trouble import Kind, Server
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from simulations.lab.day.trouble import Trouble
+    from simulations.lab.day.twin import Comparison, Outcome, Pair
+
+SAME: Final = "same result as the twin"
+NO_DOWNGRADE: Final = "no downgrade if the twin fails"
+TRAFFIC: Final = "bytes from the Git host"
+SILENCE_TIMEOUT: Final = 10.0  # Seconds of silence after which a member may use an old answer.
+SILENT_HOST: Final = f"a host was silent for {SILENCE_TIMEOUT:.0f} s"
+SLASH: Final = "`go` sends no branch name with a slash to a proxy"
+REPLACED: Final = "`go` requests no versions of a replaced module from a proxy"
+EXCEPTIONS: Final = (SILENT_HOST, SLASH, REPLACED)
+_MAX_BYTES_FACTOR: Final = 1.2
+_MAX_EXTRA_BYTES: Final = 100_000
+_REQUIREMENT: Final = re.compile(r"^(?:require |\t)(\S+) (v\S+)(?: //.*)?$", re.MULTILINE)
+_LOCAL_REPLACEMENT: Final = re.compile(rf"^replace ({PRIVATE_PATTERN}/\S+) => \./", re.MULTILINE)
+_OPEN_QUERY: Final = re.compile(r" -u | -versions |@(?!v[0-9])")  # Its answer can change.
+
+
+def judge(comparison: Comparison) -> Iterator[Result]:
+    """Apply every rule. Commands that ran at the same time share one check of the traffic."""
+    trouble = comparison.trouble
+    where = f"(line {comparison.step}, {trouble})"
+    for pair in comparison.pairs:
+        subject = f"`{pair.line}` {where}"
+        if pair.twin.status == 0:
+            failure = _difference(pair)
+            exception = _exception(pair, trouble) if failure else ""
+            yield Result(SAME, trouble.kind, TWINNED, subject, "" if exception else failure, exception=exception)
+        elif pair.member.status == 0:
+            yield Result(NO_DOWNGRADE, trouble.kind, TWINNED, subject, "\n".join(_downgrades(pair)))
+    subject = " and ".join(f"`{pair.line}`" for pair in comparison.pairs) + f" {where}"
+    excess = excess_bytes(comparison.member_bytes, comparison.twin_bytes, len(comparison.pairs))
+    yield Result(TRAFFIC, "commands", TWINNED, subject, excess)
+    yield Result(PRIVACY, "commands", TWINNED, subject, " ".join(comparison.leaks))
+
+
+def excess_bytes(member: int, twin: int, commands: int) -> str:
+    """Return a failure if the Git host sent the member too much for this number of commands, or else ""."""
+    if member <= _MAX_BYTES_FACTOR * twin + _MAX_EXTRA_BYTES * commands:
+        return ""
+    return f"the member got {member / 1e6:.3f} MB, and the twin {twin / 1e6:.3f} MB"
+
+
+def _difference(pair: Pair) -> str:
+    times = f"the member took {pair.member.seconds:.1f} s, and the twin {pair.twin.seconds:.1f} s"
+    if pair.member.status:
+        return f"exit status {pair.member.status}; {times}\n{pair.member.output.strip()[-800:]}"
+    changes = _changed_lines(pair)
+    return "\n".join([times, *changes]) if changes else ""
+
+
+def _changed_lines(pair: Pair) -> list[str]:
+    owners = {"- ": "twin", "+ ": "member"}
+    lines = difflib.ndiff(_result_lines(pair, pair.twin), _result_lines(pair, pair.member))
+    return [f"only the {owners[line[:2]]} has {line[2:]}" for line in lines if line[:2] in owners]
+
+
+def _result_lines(pair: Pair, outcome: Outcome) -> list[str]:
+    """Return the lines of the module files. The result of `go list` is its output, so that counts too."""
+    lines = [f"{name}: {line}" for name, text in outcome.files.items() for line in text.splitlines()]
+    if "go list" in pair.line:
+        lines += [f"output: {line}" for line in outcome.output.splitlines() if not line.startswith("go: ")]
+    return lines
+
+
+def _exception(pair: Pair, trouble: Trouble) -> str:
+    """Return the exception that permits a difference, or "".
+
+    Silence and a replacement permit an old answer about the modules that they affect, but no failure or downgrade.
+    """
+    if pair.member.status:
+        return SLASH if _is_refused_for_slash(pair) else ""
+    if not _OPEN_QUERY.search(pair.line) or any(_downgrades(pair)):
+        return ""
+    changed = {match[1] for line in _changed_lines(pair) if (match := re.search(r"(\S+) v[0-9]", line))}
+    unexplained = changed.difference(_LOCAL_REPLACEMENT.findall(pair.before.get("go.mod", "")))
+    if changed and not unexplained:
+        return REPLACED
+    servers = {Server.GIT if module.startswith(PRIVATE_PATTERN) else Server.PROXY for module in unexplained}
+    has_waited = trouble.kind is Kind.GAP and min(trouble.seconds, pair.member.seconds) >= SILENCE_TIMEOUT
+    return SILENT_HOST if has_waited and servers == {trouble.server} else ""
+
+
+def _is_refused_for_slash(pair: Pair) -> bool:
+    has_slash = re.search(r"@\S+/", pair.line) is not None
+    return has_slash and "disallowed version string" in pair.member.output and pair.member.files == pair.before
+
+
+def _downgrades(pair: Pair) -> Iterator[str]:
+    """Describe each requirement that the member lowered or lost, although the command did not ask for that."""
+    for name, text in pair.before.items():
+        after = dict(_REQUIREMENT.findall(pair.member.files.get(name, "")))
+        for module, old in _REQUIREMENT.findall(text):
+            new = after.get(module)
+            if new is None:
+                if "go mod tidy" not in pair.line:
+                    yield f"{name}: {module} {old} was removed"
+            elif _precedence(new) < _precedence(old) and not _is_requested(pair, module, new):
+                yield f"{name}: {module} went down from {old} to {new}"
+
+
+def _is_requested(pair: Pair, module: str, version: str) -> bool:
+    if module in pair.targets:
+        return version.endswith(pair.targets[module])
+    return re.search(rf" {re.escape(module)}(/\S+)?@{re.escape(version)}( |$)", pair.line) is not None
+
+
+def _precedence(version: str) -> tuple[list[int], bool, str]:
+    """Order releases and pseudo-versions. The scenario has no other prereleases."""
+    release, _, suffix = version.removeprefix("v").removesuffix("+incompatible").partition("-")
+    return [int(number) for number in release.split(".")], not suffix, suffix
