@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _FIRST_VERSION: Final = "v1.0.0"
 _TAGGED: Final = ("", "/api", "/sdk")
 _UNTAGGED: Final = ("/auth", "/log", "/store")
-_HISTORY_MB: Final = 20
+HISTORY_MB: Final = 20
 _FIRST_COMMIT_TIME: Final = 1_750_000_000
 
 
@@ -41,7 +41,7 @@ class Monorepo:
         git(self._directory, "config", "core.bigFileThreshold", "100k")  # Git does not look for deltas above this.
         git(self._directory, "config", "fastimport.unpackLimit", "0")
         rng = random.Random(path)
-        for _ in range(_HISTORY_MB):
+        for _ in range(HISTORY_MB):
             self._commit("main", {"assets.bin": rng.randbytes(1_000_000)})
         self.push()
         for module in self.tagged:

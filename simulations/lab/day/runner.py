@@ -114,8 +114,7 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
             outage.check_privacy()
         except BenchFailed as error:
             outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
-    judged = [result for comparison in day.comparisons for result in judge(comparison)]
-    return Day(seed, plan.is_mixed, day.history, [*judged, *outage.results], day.comparisons)
+    return Day(seed, plan.is_mixed, day.history, [*judge(day.comparisons), *outage.results], day.comparisons)
 
 
 def _work(plan: Plan, site: Site, day: Workday, rng: random.Random) -> Result:
@@ -222,6 +221,8 @@ def summary(days: Sequence[Day]) -> str:
         *(f"exceptions because {reason}: {exceptions[reason]}" for reason in EXCEPTIONS),
         _outage_counts(days),
     ]
+    if not first:
+        return "\n".join(lines)
     for name, waits, target in (("first", [*first.values()], FIRST_WAIT_TARGET), ("later", later, LATER_WAIT_TARGET)):
         lines.append(
             f"the members' {name} commands waited at most {max(waits, default=0):.1f} s;"

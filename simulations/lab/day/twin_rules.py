@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import difflib
 import re
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from simulations.lab.day.monorepo import HISTORY_MB
 from simulations.lab.day.outage import PRIVACY, Result
-from simulations.lab.day.site import PRIVATE_PATTERN, TWINNED
+from simulations.lab.day.site import HTTPS_REPOSITORY, PRIVATE_PATTERN, SSH_REPOSITORY, TWINNED
 from simulations.lab.day.trouble import Kind, Server
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from simulations.lab.day.trouble import Trouble
     from simulations.lab.day.twin import Comparison, Outcome, Pair
@@ -23,30 +25,64 @@ SILENCE_TIMEOUT: Final = 10.0  # Seconds of silence after which a member may use
 SILENT_HOST: Final = f"a host was silent for {SILENCE_TIMEOUT:.0f} s"
 SLASH: Final = "`go` sends no branch name with a slash to a proxy"
 REPLACED: Final = "`go` requests no versions of a replaced module from a proxy"
-EXCEPTIONS: Final = (SILENT_HOST, SLASH, REPLACED)
+DEFERRED_CLONE: Final = "the member made a clone later than the twin"
+EXCEPTIONS: Final = (SILENT_HOST, SLASH, REPLACED, DEFERRED_CLONE)
 _MAX_BYTES_FACTOR: Final = 1.2
 _MAX_EXTRA_BYTES: Final = 100_000
+_MAX_SHOWN_LINES: Final = 8
 _REQUIREMENT: Final = re.compile(r"^(?:require |\t)(\S+) (v\S+)(?: //.*)?$", re.MULTILINE)
 _LOCAL_REPLACEMENT: Final = re.compile(rf"^replace ({PRIVATE_PATTERN}/\S+) => \./", re.MULTILINE)
 _OPEN_QUERY: Final = re.compile(r" -u | -versions |@(?!v[0-9])")  # Its answer can change.
 
 
-def judge(comparison: Comparison) -> Iterator[Result]:
-    """Apply every rule. Commands that ran at the same time share one check of the traffic."""
+def judge(comparisons: Sequence[Comparison]) -> Iterator[Result]:
+    """Apply every rule to the comparisons of one day, which are in order."""
+    for comparison in comparisons:
+        yield from _judge_outcomes(comparison)
+        yield Result(PRIVACY, "commands", TWINNED, _subject(comparison), " ".join(comparison.leaks))
+    yield from _judge_traffic(comparisons)
+
+
+def _judge_outcomes(comparison: Comparison) -> Iterator[Result]:
     trouble = comparison.trouble
-    where = f"(line {comparison.step}, {trouble})"
     for pair in comparison.pairs:
-        subject = f"`{pair.line}` {where}"
+        subject = _subject(replace(comparison, pairs=[pair]))
         if pair.twin.status == 0:
             failure = _difference(pair)
             exception = _exception(pair, trouble) if failure else ""
             yield Result(SAME, trouble.kind, TWINNED, subject, "" if exception else failure, exception=exception)
         elif pair.member.status == 0:
             yield Result(NO_DOWNGRADE, trouble.kind, TWINNED, subject, "\n".join(_downgrades(pair)))
-    subject = " and ".join(f"`{pair.line}`" for pair in comparison.pairs) + f" {where}"
-    excess = excess_bytes(comparison.member_bytes, comparison.twin_bytes, len(comparison.pairs))
-    yield Result(TRAFFIC, "commands", TWINNED, subject, excess)
-    yield Result(PRIVACY, "commands", TWINNED, subject, " ".join(comparison.leaks))
+
+
+def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
+    """If only the twin has downloaded a repository's history, the member may do so once before the next clean."""
+    history = HISTORY_MB * 1_000_000
+    saved: dict[str, int] = {}
+    for comparison in comparisons:
+        member, twin, pairs = comparison.member_bytes, comparison.twin_bytes, comparison.pairs
+        repository = _large_repository(pairs[0])
+        failure = excess_bytes(member, twin, len(pairs))
+        exception = ""
+        if pairs[0].line == "go clean -modcache":
+            saved.clear()
+        elif member >= history:
+            credit = saved.pop(repository, 0)
+            if failure and not excess_bytes(member, twin + credit, len(pairs)):
+                failure, exception = "", DEFERRED_CLONE
+        elif twin >= history:
+            saved[repository] = twin - member
+        yield Result(TRAFFIC, "commands", TWINNED, _subject(comparison), failure, exception=exception)
+
+
+def _large_repository(pair: Pair) -> str:
+    text = pair.line + pair.twin.files.get("go.mod", "")
+    return next((path for path in (HTTPS_REPOSITORY, SSH_REPOSITORY) if path in text), "")
+
+
+def _subject(comparison: Comparison) -> str:
+    lines = " and ".join(f"`{pair.line}`" for pair in comparison.pairs)
+    return f"{lines} (line {comparison.step}, {comparison.trouble})"
 
 
 def excess_bytes(member: int, twin: int, commands: int) -> str:
@@ -61,7 +97,7 @@ def _difference(pair: Pair) -> str:
     if pair.member.status:
         return f"exit status {pair.member.status}; {times}\n{pair.member.output.strip()[-800:]}"
     changes = _changed_lines(pair)
-    return "\n".join([times, *changes]) if changes else ""
+    return "\n".join([times, *changes[:_MAX_SHOWN_LINES]]) if changes else ""
 
 
 def _changed_lines(pair: Pair) -> list[str]:

@@ -62,4 +62,13 @@ CASES = {
 
 @pytest.mark.parametrize(("comparison", "broken"), CASES.values(), ids=CASES)
 def test_a_comparison_breaks_exactly_these_rules(comparison: Comparison, broken: list[str]) -> None:
-    assert [result.check for result in judge(comparison) if result.failure] == broken
+    assert [result.check for result in judge([comparison]) if result.failure] == broken
+
+
+def test_a_member_may_make_up_for_one_clone_until_the_next_clean() -> None:
+    update = get("main", NEWER, NEWER)
+    saves = replace(update, twin_bytes=21_000_000)
+    spends = replace(update, member_bytes=21_000_000)
+    cleans = replace(update, pairs=[replace(update.pairs[0], line="go clean -modcache")])
+    results = [it for it in judge([saves, saves, spends, spends, saves, cleans, spends]) if it.check == TRAFFIC]
+    assert [number for number, result in enumerate(results) if result.failure] == [3, 6]
