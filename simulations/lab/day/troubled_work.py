@@ -154,12 +154,12 @@ class TroubledWork:
     def add_public(self, _: Dependency) -> list[Job]:
         package = next(self._libraries)
         version = self._rng.choice(package.versions)
-        return [Job(self._project("public", package.path), f"go get {package.path}@{version}")]
+        return [Job(self._project("public"), f"go get {package.path}@{version}")]
 
     def get_public_release(self, _: Dependency) -> list[Job]:
         """Upgrade a public module that has had a release since the member last asked."""
         package = self._catalog.changing
-        job = Job(self._project("public", package.path), f"go get {package.path}@latest")
+        job = Job(self._project("public"), f"go get {package.path}@latest")
         list_versions(self._site.modules, package.path, package.versions[:-1])
         self._day.compare([job])
         list_versions(self._site.modules, package.path, package.versions)
@@ -170,7 +170,7 @@ class TroubledWork:
         """Request the same new version in two projects, with different settings."""
         (job,) = self.get_latest(dependency)
         line = f"{self._rng.choice(_SETTINGS)} {job.line}"
-        return [replace(job, directory=self._project("other", dependency.module), line=line), job]
+        return [replace(job, directory=self._project("other"), line=line), job]
 
     def add_during_long_command(self, dependency: Dependency) -> list[Job]:
         """Add a public module while a command that does not use the checksum database is still running."""
@@ -232,6 +232,8 @@ def random_episodes(rng: random.Random) -> list[Episode]:
     }
     kinds = [*Kind, *Kind, Kind.GAP, Kind.GAP]
     rng.shuffle(kinds)
+    while (proxy, Kind.SLOW_GIT) in zip(tasks.values(), kinds, strict=True):
+        rng.shuffle(kinds)
     episodes = [
         Episode(TroubledWork.get_main_after_pull, Trouble(rng.choice(OUTAGES))),
         Episode(TroubledWork.add_during_long_command),
