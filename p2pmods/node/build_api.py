@@ -149,6 +149,7 @@ def _build_module_proxy(
         ingest.write_behind,
         fetch.failures,
         fetch.prefetcher,
+        moved_tags=fetch.moved_tags,
         needs_proof=ingest.prover.needs_proof,
         privacy=core.privacy,
         used_files=fetch.used_files,

@@ -15,6 +15,7 @@ from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
 from p2pmods.proxy.fetch.cache_contents import CachedCopy, LocalFiles
 from p2pmods.proxy.fetch.delta import Deltas
 from p2pmods.proxy.fetch.fetcher import Fetcher
+from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
@@ -53,6 +54,7 @@ class FetchParts:
     project_reports: ProjectReports
     block_check: UpstreamBlockCheck
     withdrawals: Withdrawals
+    moved_tags: MovedTagCheck
 
 
 def build_fetch(
@@ -148,6 +150,7 @@ def build_fetch(
         ),
         block_check=block_check,
         withdrawals=withdrawals,
+        moved_tags=MovedTagCheck(sources, fetcher, upstream.vcs, core.alarms, core.privacy),
     )
 
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.alarms.raising import UnprovenDeliveries
     from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
     from p2pmods.proxy.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
     from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
@@ -64,6 +65,7 @@ class ModuleProxyApi:
         failures: RecentFailures,
         prefetcher: Prefetcher,
         *,
+        moved_tags: MovedTagCheck,
         needs_proof: Callable[[FileKey], bool],
         privacy: Privacy,
         used_files: UsedFiles,
@@ -76,6 +78,7 @@ class ModuleProxyApi:
         self._write_behind = write_behind
         self._failures = failures
         self._prefetcher = prefetcher
+        self._moved_tags = moved_tags
         self._needs_proof = needs_proof
         self._privacy = privacy
         self._used_files = used_files
@@ -103,7 +106,9 @@ class ModuleProxyApi:
         """Report whether the route names a cached file that needs no verification, and so is the same for all
         clients.
         """
-        return isinstance(route, FileRoute) and final_file_nowait(self._store, route.key) is not None
+        if not isinstance(route, FileRoute) or final_file_nowait(self._store, route.key) is None:
+            return False
+        return not self._moved_tags.applies_to(route.key.module)  # That check needs the client's credentials.
 
     async def respond(
         self,
@@ -226,6 +231,9 @@ class ModuleProxyApi:
                 self._audit(result, access)
                 if not cached_only:
                     self._record_use(result, access)
+                    has_hash = access.session is not None and access.session.request_h1(key) is not None
+                    if not (has_hash or access.is_public_only):
+                        self._moved_tags.start(result)
                 return response
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)
@@ -334,7 +342,9 @@ class ModuleProxyApi:
     def _file_response(self, result: FetchResult, target: str) -> Response:
         response = file_response(result)
         # Do not cache an unverified response: `UnprovenDeliveries` must learn of every client that receives it.
-        is_final = result.proven or not self._needs_proof(result.key)
+        is_final = result.proven or not (
+            self._needs_proof(result.key) or self._moved_tags.applies_to(result.key.module)
+        )
         if is_final and result.body is not None and result.cacheable and result.source is SourceKind.STORE:
             self._response_cache.put(target, CachedResponse(prerender(response), result))
         return response

@@ -154,7 +154,7 @@ class ForkedDatabaseAlarm(AlarmKind):
 
 
 class ManifestConflictAlarm(AlarmKind):
-    """`signed:MODULE@VERSION`: a private version was signed with one hash, and signed or received with another."""
+    """`signed:MODULE@VERSION`: a private version was signed, cached or received with two different hashes."""
 
     def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         contents = read_conflicting_hashes(context.store, alarm.evidence)
@@ -165,7 +165,7 @@ class ManifestConflictAlarm(AlarmKind):
 
     def advice(self, facts: AlarmFacts) -> str:
         return (
-            "ask the signers which content is correct; "
+            "ask the module's author or the signers which content is correct; "
             "until then, each project gets the content that matches its go.sum"
         )
 

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.trust.evidence import Source, SumdbProof
     from p2pmods.store.trust.manifest import SignedManifest
+    from p2pmods.store.types import StoredFile
 
 log = structlog.get_logger()
 
@@ -142,6 +143,11 @@ class Alarms:
         """
         hashes = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
         return self._conflicting_hashes(key, hashes, {"first.manifest": signed.note})
+
+    def tag_moved(self, cached: StoredFile, h1: str) -> None:
+        """Raise an alarm because the tag of a cached file now leads to content with the hash `h1`."""
+        hashes = [(str(cached.h1), ["this node's cache"]), (h1, ["the current tag in version control"])]
+        self._conflicting_hashes(cached.key, hashes, {})
 
     def _conflicting_hashes(self, key: FileKey, hashes: list[tuple[str, list[str]]], notes: dict[str, bytes]) -> bool:
         """Raise or extend the alarm for a private version with conflicting hashes. Return whether it changed.

@@ -138,4 +138,6 @@ def _parse_client_env(body: Body, private_paths: PathMatcher) -> ClientEnvironme
     if body.get("environ") is None:
         return None  # Older commands never send one.
     with rejecting_value_errors():
-        return ClientEnvironment(parse_environ(body["environ"]), private_paths)
+        return ClientEnvironment(
+            parse_environ(body["environ"]), private_paths, is_one_command=not body.flag("launcher")
+        )

@@ -4,12 +4,13 @@ Without a node, the `go` command runs Git in the user's shell, with its SSH agen
 tokens. The node does the same for the requests in that command's session, but only for module paths that the user has
 marked private. A public path may have been chosen by an attacker, so nothing from the environment is used for it.
 
-Only the session holds a strong reference to the environment, so it is discarded when the session ends.
+The environment is discarded when the session has ended, and the downloads and tag checks that it started have too.
 """
 
 from __future__ import annotations
 
 import os
+import time
 from functools import cached_property, partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -43,6 +44,7 @@ class ClientEnvironment:
         self, environ: Mapping[str, str], private_paths: PathMatcher, *, is_one_command: bool = False
     ) -> None:
         self.is_one_command = is_one_command  # false for `p2pmods run`, which may start any number of commands
+        self.created_at = time.time()
         self.environ = environ
         self._private_paths = private_paths
         self.number = next(_numbers)

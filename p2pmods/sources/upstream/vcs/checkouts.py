@@ -91,6 +91,16 @@ class Checkouts:
             with trio.CancelScope(shield=True):
                 await self.expire()
 
+    @asynccontextmanager
+    async def use_once(self, path: str) -> AsyncIterator[Checkout]:
+        """Yield a new checkout that nobody else uses. Raises UpstreamUnavailable."""
+        await self._sweep()
+        checkout = Checkout(path, self._make_directory())
+        try:
+            yield checkout
+        finally:
+            await self._remove([checkout])
+
     def memo(self, checkout: Checkout, client_env: ClientEnvironment | None) -> Path:
         """Return where Git's answers are kept: for the client's command if it is known, or else for one run."""
         if client_env is None or not client_env.is_one_command:

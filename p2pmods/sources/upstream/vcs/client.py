@@ -22,7 +22,7 @@ from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.go.gocmd.run_go import go_in_goroot
 from p2pmods.go.gomod.info import Info, format_info
-from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import check_path
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.go.gomod.version_list import format_list
@@ -47,6 +47,7 @@ from p2pmods.sources.upstream.vcs.env import (
 from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
 from p2pmods.sources.upstream.vcs.git_wrapper import wrap_git
 from p2pmods.sources.upstream.vcs.routes import RouteFinder
+from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -64,6 +65,7 @@ _CLONE_FAILURE: Final = re.compile(
     rb"\.lock': File exists|'origin' does not appear|not a git repository|dubious ownership|is corrupt|bad object"
     rb"|signal: (killed|terminated)|exit status (137|143)|codehost\.WorkDir|insufficient permission"
 )
+_NO_DIALOGS: Final = {"SSH_ASKPASS_REQUIRE": "never", "GCM_INTERACTIVE": "never"}
 _MAX_CLONE_ATTEMPTS: Final = 2  # runs with the lasting clones, before one with a temporary clone
 
 T = TypeVar("T")
@@ -80,6 +82,7 @@ class VcsLimits:
     max_concurrent_runs: int = MAX_DOWNLOADS
     checkout_idle_timeout: float = 60.0
     max_idle_checkouts: int = 6
+    tag_check_timeout: float = 120.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +185,36 @@ class VersionControl:
             return format_info(Info(str(version or ""), time, origin))
         except (MalformedData, TypeError) as error:
             raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
+
+    async def hash_tags(
+        self, origins: Mapping[ModuleVersion, Mapping[str, Any]], client_env: ClientEnvironment | None
+    ) -> dict[ModuleVersion, TagHashes]:
+        """Return the current hashes of the versions whose tags are not known to match their `origins`.
+
+        This is background work, so it only reads the lasting clones, takes none of their locks and opens no circuit
+        breaker. A version that cannot be downloaded is left out.
+        """
+        modules = [module for module in origins if client_env is not None or self._host_guard.is_exempt(module.path)]
+        settings = await self._read_settings(client_env)
+        if not modules or (go := self._default_go(settings)) is None:
+            return {}
+        reference = self._clones_for(client_env, settings)
+        async with self._checkouts.use_once(modules[0].path) as checkout:
+            with suppress(OSError, LimitExceeded):
+                (checkout.work_dir / "origins").write_text(format_reuse(origins))
+                env = self._environment(checkout, client_env, settings) | _NO_DIALOGS
+                result = await run_bounded(
+                    [go.command, "mod", "download", "-json", "-reuse=origins", *map(str, modules)],
+                    cwd=checkout.work_dir,
+                    env=self._with_git_wrapper(env, checkout, client_env, reference),
+                    timeout=self._limits.tag_check_timeout,
+                    max_output=_MAX_OUTPUT,
+                    allow_daemons=client_env is not None,
+                    low_priority=True,
+                    stop_gently=True,
+                )
+                return parse_downloads(result.stdout, modules)
+        return {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove expired checkouts and excess clones until canceled, and then remove all checkouts."""
@@ -357,28 +390,13 @@ class VersionControl:
         go = go or self._default_go(settings)
         if go is None:
             raise UpstreamUnavailable(SOURCE, _NO_GO)
-        if client_env is not None:
-            env = client_go_environment(checkout.directory, client_env.environ)
-        else:
-            env = go_environment(
-                checkout.directory,
-                self._environ,
-                settings=settings,
-                git_http=self._git_http,
-                is_insecure=Patterns(settings.get("GOINSECURE", "")).matches(checkout.path),
-                credentials=self._may_use_credentials,
-                extra=self._extra_env,
-            )
-        env |= go.environ
+        env = self._environment(checkout, client_env, settings) | dict(go.environ)
         routes = RouteFinder(checkout.path.partition("/")[0], env)
-        with suppress(OSError):
-            memo = self._checkouts.memo(checkout, client_env)
-            env = env | wrap_git(checkout.directory, env, memo=memo, follows_host=client_env is None, reference=None)
         run = partial(
             run_bounded,
             [go.command, *arguments],
             cwd=checkout.work_dir,
-            env=env,
+            env=self._with_git_wrapper(env, checkout, client_env),
             timeout=self._limits.run_timeout,
             max_output=_MAX_OUTPUT,
             allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
@@ -398,6 +416,35 @@ class VersionControl:
         except BaseException:
             checkout.is_tainted = True
             raise
+
+    def _environment(
+        self, checkout: Checkout, client_env: ClientEnvironment | None, settings: Mapping[str, str]
+    ) -> dict[str, str]:
+        if client_env is not None:
+            return client_go_environment(checkout.directory, client_env.environ)
+        return go_environment(
+            checkout.directory,
+            self._environ,
+            settings=settings,
+            git_http=self._git_http,
+            is_insecure=Patterns(settings.get("GOINSECURE", "")).matches(checkout.path),
+            credentials=self._may_use_credentials,
+            extra=self._extra_env,
+        )
+
+    def _with_git_wrapper(
+        self,
+        env: dict[str, str],
+        checkout: Checkout,
+        client_env: ClientEnvironment | None,
+        reference: Path | None = None,
+    ) -> dict[str, str]:
+        memo = self._checkouts.memo(checkout, client_env)
+        with suppress(OSError):
+            return env | wrap_git(
+                checkout.directory, env, memo=memo, follows_host=client_env is None, reference=reference
+            )
+        return env
 
     def _default_go(self, settings: Mapping[str, str]) -> _GoCommand | None:
         """Return the `go` command in GOROOT, or else the node's own, or None.

@@ -61,6 +61,7 @@ case "$*" in
     exit ;;
 "fetch -f "*" refs/tags/*:refs/tags/*")
     [ -f "$memo.fetched" ] && [ -s FETCH_HEAD ] && [ ! -f shallow ] && exit
+    [ "$P2PMODS_GIT_REFERENCE" ] && exec git "$@"  # This is not the clone of the other runs.
     git "$@" && : >"$memo.fetched"
     exit ;;
 "tag -l")  # If this prints nothing, `go` asks the host for the tag's commit.

@@ -1,0 +1,119 @@
+"""A private tag that leads to new content raises an alarm, nothing else does, and the cached content stays."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.proxy.fetch.limits import SearchLimits
+from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
+from p2pmods.sources.upstream.vcs.tag_hashes import format_reuse, parse_downloads
+from simulations.virtual.git_repos import git
+from tests.polling import wait_until
+from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.world import Client, World
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.posix("shell scripts"),
+    pytest.mark.limits(search=SearchLimits(tag_check_delay=0)),
+]
+
+V1 = ModuleVersion(f"{LIB}/api", "v1.0.0")
+
+
+class Laptop:
+    def __init__(self, host: MeteredHost) -> None:
+        self.host = host
+        self.checks: set[MovedTagCheck] = set()
+
+    async def download(self, node: Client, home: str) -> str:
+        """Download V1 through the node, wait for the check, and return the hash."""
+        environ = self.host.machine(home, GOPROXY=str(node.http.base_url), GONOPROXY="none")
+        output = await go(environ, "mod", "download", "-json", str(V1))
+        await wait_until(lambda: not any(check._queues for check in self.checks), timeout=60)
+        return str(json.loads(output)["Sum"])
+
+    def move_tag(self, file: str) -> None:
+        self.host.commit(LIB, {file: "new"})
+        git(self.host.repository, "tag", "-f", "api/v1.0.0")
+
+
+@pytest.fixture
+def laptop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Laptop:
+    laptop = Laptop(MeteredHost(tmp_path / "host"))
+    start = MovedTagCheck.start
+
+    def record(check: MovedTagCheck, served: Any) -> None:
+        laptop.checks.add(check)
+        start(check, served)
+
+    monkeypatch.setattr(MovedTagCheck, "start", record)
+    return laptop
+
+
+async def alarms(node: Client) -> list[str]:
+    return [alarm["id"] for alarm in (await node.control("GET", "alarms"))["alarms"]]
+
+
+@pytest.mark.parametrize("source", ["version control", "module cache"])
+async def test_only_new_content_raises_the_alarm(world: World, laptop: Laptop, source: str) -> None:
+    host = laptop.host
+    earlier = host.machine("earlier")
+    if source == "module cache":
+        await go(earlier, "mod", "download", str(V1))
+    async with world.node(private=LIB, module_cache=earlier["GOMODCACHE"]) as node:
+        first = await laptop.download(node, "first")
+        host.take_sent()
+        await laptop.download(node, "unchanged")
+        sent = host.take_sent()
+        assert sent.count(b"refs/tags/api/v1.0.0") == 1
+        assert b"PACK" not in sent
+        git(host.repository, "tag", "-d", "api/v1.0.0")
+        await laptop.download(node, "deleted")
+        laptop.move_tag("sdk/file")
+        await laptop.download(node, "same-content")
+        assert await alarms(node) == []
+        laptop.move_tag("api/file")
+        assert await laptop.download(node, "moved") == first
+        assert await alarms(node) == [f"signed:{V1}"]
+
+
+async def test_the_check_downloads_nothing_that_the_users_clone_has(world: World, laptop: Laptop) -> None:
+    async with world.node(private=LIB) as node:
+        await laptop.download(node, "first")
+        laptop.move_tag("api/file")
+        await go(laptop.host.machine("second"), "list", "-m", f"{LIB}@main")
+        laptop.host.take_sent()
+        await laptop.download(node, "second")
+        assert await alarms(node) == [f"signed:{V1}"]
+        assert b"PACK" not in laptop.host.take_sent()
+
+
+async def test_a_command_with_a_go_sum_hash_does_not_contact_the_host(world: World, laptop: Laptop) -> None:
+    environ = laptop.host.machine("pinned")
+    await go(environ, "get", str(V1))
+    await go(environ, "clean", "-modcache")
+    async with world.node(private=LIB) as node:
+        await laptop.download(node, "first")
+        laptop.host.take_sent()
+        await laptop.download(node, "pinned")
+        assert laptop.host.take_sent() == b""
+
+
+@pytest.mark.parametrize("origin", [{}, {"Hash": "0"}, {"Hash": "0", "Ref": "refs/tags/other"}, {"Ref": [1]}])
+def test_an_origin_that_does_not_name_the_tag_cannot_suppress_the_check(origin: dict[str, Any]) -> None:
+    assert format_reuse({V1: origin}) == ""
+
+
+@pytest.mark.parametrize("output", [b"", b"[]", b"{", b"\xff", b'{"Path": [], "Sum": 1, "GoModSum": 1}'])
+def test_invalid_output_has_no_hashes(output: bytes) -> None:
+    assert parse_downloads(output, [V1]) == {}
