@@ -24,6 +24,7 @@ from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.transfer import streaming_gate
+from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from tests.clocks import IdleClock
@@ -113,6 +114,13 @@ def _hide_network_changes(request: pytest.FixtureRequest, monkeypatch: pytest.Mo
     """
     if not request.path.is_relative_to(TESTS / "mesh" / "discovery"):
         monkeypatch.setattr(network_watch, "ifaddr", SimpleNamespace(get_adapters=list))
+
+
+@pytest.fixture(autouse=True)
+def _skip_tag_checks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep nodes from looking up the made-up hosts of cached private modules."""
+    if request.path.name != "test_moved_tags.py":
+        monkeypatch.setattr(MovedTagCheck, "start", lambda *_: None)
 
 
 @pytest.fixture(autouse=True)

@@ -231,9 +231,7 @@ class ModuleProxyApi:
                 self._audit(result, access)
                 if not cached_only:
                     self._record_use(result, access)
-                    has_hash = access.session is not None and access.session.request_h1(key) is not None
-                    if not (has_hash or access.is_public_only):
-                        self._moved_tags.start(result)
+                    self._check_tag(result, access)
                 return response
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)
@@ -320,6 +318,12 @@ class ModuleProxyApi:
         elif result.source in (SourceKind.VCS, SourceKind.UPSTREAM):
             with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):
                 self._used_files.record_file(access.session, await self._fetcher.get(key))
+
+    def _check_tag(self, result: FetchResult, access: Access) -> None:
+        session = access.session
+        has_hash = session is not None and session.request_h1(result.key) is not None
+        if not (has_hash or access.is_public_only):
+            self._moved_tags.start(result, None if session is None else session.is_running)
 
     def _record_use(self, result: FetchResult, access: Access) -> None:
         session = access.session

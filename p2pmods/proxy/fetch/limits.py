@@ -25,8 +25,9 @@ class SearchLimits:
     redundant_probe_timeout: float = 0.5
     # The teammates' head start for a private zip that may come over a VPN, before its origin is asked too.
     vpn_head_start: float = 0.5
-    tag_check_delay: float = 1.0  # How long a check for moved tags waits for the command's other requests.
-    tag_check_interval: float = 30.0  # The pause between two such checks for unidentified clients, as on a server.
+    tag_check_delay: float = 0.5  # How often a check for moved tags looks whether its command has ended.
+    # How long it waits for that, and the pause between two checks for unidentified clients, as on a server.
+    tag_check_interval: float = 30.0
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
     # build fails this much later.
     peer_download_wait: float = 5.0

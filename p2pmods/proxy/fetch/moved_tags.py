@@ -25,6 +25,8 @@ from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.alarms.raising import Alarms
     from p2pmods.proxy.fetch.fetcher import Fetcher
@@ -71,8 +73,11 @@ class MovedTagCheck:
             return any(file.source.kind is SourceKind.VCS for file in self._cached(module))
         return False
 
-    def start(self, served: FetchResult) -> None:
-        """Queue the check of a file that the calling task serves to a client without a go.sum hash for it."""
+    def start(self, served: FetchResult, is_running: Callable[[], bool] | None) -> None:
+        """Queue the check of a file that the calling task serves to a client without a go.sum hash for it.
+
+        `is_running`, which blocks, reports whether the client's command is still running.
+        """
         module = served.key.module
         if served.proven or served.source is SourceKind.VCS or not self.applies_to(module):
             return
@@ -84,13 +89,15 @@ class MovedTagCheck:
             if len(self._queues) >= MAX_QUEUES:
                 return
             self._queues[owner] = {}
-            self._sources.nursery.start_soon(self._work, *owner)
+            self._sources.nursery.start_soon(self._work, *owner, is_running)
         if client_env is not None and client_env.is_one_command:
             self._queues[owner][module] = client_env.created_at
         else:
             self._queues[owner][module] = time.time()
 
-    async def _work(self, client_env: ClientEnvironment | None, host: str) -> None:
+    async def _work(
+        self, client_env: ClientEnvironment | None, host: str, is_running: Callable[[], bool] | None
+    ) -> None:
         set_context(RequestContext())
         queue = self._queues[client_env, host]
         limits = self._sources.limits
@@ -98,6 +105,9 @@ class MovedTagCheck:
             while queue:
                 await trio.sleep(limits.tag_check_delay)
                 with trio.move_on_after(limits.tag_check_interval):
+                    # The command needs the CPU, and may still fetch the commits that the check needs.
+                    while is_running is not None and await trio.to_thread.run_sync(is_running):  # noqa: ASYNC110
+                        await trio.sleep(limits.tag_check_delay)
                     await self._sources.prover.wait_idle()
                 batch = {module: queue.pop(module) for module in list(queue)[:MAX_BATCH_SIZE]}
                 await self._sources.write_behind.wait_empty()
@@ -112,6 +122,8 @@ class MovedTagCheck:
         cached = {}
         for module, since in batch.items():
             files = self._cached(module)
+            if any(file.source.kind is SourceKind.PUBLISHED for file in files):  # It needs no tag.
+                continue
             if any(file.source.kind is not SourceKind.VCS or file.source.at < since for file in files):
                 cached[module] = files
         if not cached:

@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
     pytest.mark.posix("shell scripts"),
-    pytest.mark.limits(search=SearchLimits(tag_check_delay=0)),
+    pytest.mark.limits(search=SearchLimits(tag_check_delay=0.02)),
 ]
 
 V1 = ModuleVersion(f"{LIB}/api", "v1.0.0")
@@ -52,9 +52,9 @@ def laptop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Laptop:
     laptop = Laptop(MeteredHost(tmp_path / "host"))
     start = MovedTagCheck.start
 
-    def record(check: MovedTagCheck, served: Any) -> None:
+    def record(check: MovedTagCheck, *arguments: Any) -> None:
         laptop.checks.add(check)
-        start(check, served)
+        start(check, *arguments)
 
     monkeypatch.setattr(MovedTagCheck, "start", record)
     return laptop

@@ -60,7 +60,8 @@ def attach(link: Path, clones: Path) -> Marker | None:
         if not os.path.lexists(link):
             _link_directory(link, clones)
         if link.samefile(clones):
-            repair(clones)
+            if _list(clones, "*/shallow.lock"):  # `go` would fetch the whole history before it fails.
+                repair(clones)
             marker = Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones))
             return Marker(marker, marker.stat().st_mode)
     except OSError:

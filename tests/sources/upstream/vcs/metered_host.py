@@ -15,9 +15,8 @@ if TYPE_CHECKING:
 
 LIB = "github.com/corp/lib"
 MODULES = (LIB, f"{LIB}/api", f"{LIB}/sdk")
-# Stands in for SSH. It first runs $HOOK, and refuses a client that has no $TOKEN.
+# Stands in for SSH. It refuses a client that has no $TOKEN.
 _SSH = """
-eval "$HOOK"
 [ "$TOKEN" ] || { echo 'Permission denied' >&2; exit 255; }
 for command; do :; done
 sh -c "$command" | tee -a "$SENT"

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager
 
+    from tests.world import World
+
 V1 = ModuleVersion(LIB, "v1.0.0")
 posix = pytest.mark.posix("shell scripts")
 
@@ -133,6 +135,25 @@ async def test_nobody_gains_access_through_the_clone_of_another(host: MeteredHos
 
 
 @with_git
+async def test_a_clone_does_not_bypass_the_internal_host_guard(
+    host: MeteredHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    vcs = make_vcs(host, "t0ken")
+    host.commit(LIB, {"a": ""})
+    pseudo = ModuleVersion(LIB, await resolve(vcs, "main"))
+    check_url = InternalHostGuard.check_url
+    monkeypatch.setattr(
+        InternalHostGuard, "check_url", lambda guard, _, path: check_url(guard, "https://127.0.0.1/lib", path)
+    )
+    with pytest.raises(Refused, match="internal"):
+        await vcs.versions(LIB)
+    for module in (V1, pseudo):
+        for kind in (FileKind.MOD, FileKind.ZIP):
+            with pytest.raises(Refused, match="internal"):
+                await fetch(vcs, kind, module)
+
+
+@with_git
 async def test_a_servers_clone_answers_like_a_new_one(host: MeteredHost) -> None:
     vcs = make_vcs(host, "t0ken")
     host.commit(LIB, {"a": ""})
@@ -175,6 +196,13 @@ def test_eviction_keeps_the_newest_clones_that_fit(tmp_path: Path) -> None:
     for updated_at, size in enumerate([30, 40, 50, 200]):
         fake_clone(tmp_path / "anonymous" / str(size), size, updated_at)
     assert clones.evict(tmp_path, 100) == [200, 30]
+
+
+async def test_clean_removes_the_nodes_clones(world: World) -> None:
+    async with world.node() as node:
+        clone = fake_clone(node.node.config.data / "clones" / "credentials" / "a", size=50)
+        assert (await node.control("POST", "clean", {}))["freed"] == {"files": 0, "bytes": 50}
+    assert not clone.exists()
 
 
 def test_a_clone_that_is_being_updated_is_left_alone(tmp_path: Path) -> None:
