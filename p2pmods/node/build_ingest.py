@@ -15,8 +15,9 @@ from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.proxy.ingest.streaming_gate_lookups import StreamProver
 from p2pmods.proxy.ingest.write_behind import WriteBehind
-from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
+from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, limit_in_bytes
 from p2pmods.proxy.maintenance.tasks import Maintenance
+from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.module_cache import ModuleCache
 
@@ -65,7 +66,7 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
     disk_limiter = DiskLimiter(
         store,
         partial(limit_in_bytes, config.disk_limit, config.data),
-        is_offline=lambda: is_offline(upstream.client.statistics(), now=time.time()),
+        is_offline=lambda: upstream.client.state is not UpstreamState.UP,
         locate=core.swarms.commands.locate,
         wait_idle=prover.wait_idle,
         clock=time.time,

@@ -119,7 +119,7 @@ def _add_keeper(
     def sources() -> frozenset[str]:
         teams = [mesh for mesh in core.swarms.meshes() if not mesh.policy.is_public]
         teammates = (node for mesh in teams for node in mesh.lookups.online)
-        return frozenset([*teammates, *([] if upstream.client.is_offline else ["upstream"])])
+        return frozenset([*teammates, *([] if upstream.client.state.is_down else ["upstream"])])
 
     limits, reports = context.limits.projects, fetch.project_reports
     keeper = parts.keeper = Keeper(

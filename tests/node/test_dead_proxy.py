@@ -48,6 +48,6 @@ async def test_claims_report_a_failing_upstream_if_no_request_gets_past_the_dead
         with suppress(UpstreamFailed):
             await ann.node.upstream.fetch_list("example.org/missing")
         await ann.node.sumdb.prove(WIDGET)
-        assert not ann.node.upstream.is_offline, "the checksum database responds"
+        assert ann.node.upstream.state.is_down is is_failing, "whether or not the checksum database responds"
         await ann.file(WIDGET, "zip")
     assert {bool(message.capabilities.flags & FAILING) for message in claims} == {is_failing}

@@ -15,6 +15,7 @@ from p2pmods.go.gomod.module import FileKind
 from p2pmods.mesh.report import traffic_report
 from p2pmods.node.control.store_commands import StoreCommands
 from p2pmods.node.control.store_reports import private_files
+from p2pmods.sources.upstream.goproxy_list import UpstreamState
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -90,7 +91,7 @@ class NodeCommands(StoreCommands):
 
     def outage(self) -> str:
         """Return a line that describes an upstream outage and the peers available, or "" if there is no outage."""
-        if not self._upstream.is_unreachable:
+        if self._upstream.state is not UpstreamState.UNREACHABLE:
             return ""
         if self._upstream.statistics().is_captive:
             return "upstream unreachable: this network requires a browser login (captive portal)"

@@ -351,7 +351,7 @@ class Fetcher:
         if (
             h1 is None
             or peers is None
-            or not self._upstream.is_offline
+            or not self._upstream.state.is_down
             or not peers.fetcher.has_only_public_peers(key)
         ):
             return ""
@@ -364,7 +364,7 @@ class Fetcher:
         """
         peers, is_unavailable = self._peers, failure.verdict is FailureVerdict.UNAVAILABLE
         if peers is None or not (
-            is_unavailable and self._upstream.is_offline and peers.fetcher.has_private_peers(key)
+            is_unavailable and self._upstream.state.is_down and peers.fetcher.has_private_peers(key)
         ):
             return failure
         advice = f"build with `{suggest('run -- go build ./...')}` to request it from teammates by its go.sum hash"

@@ -31,7 +31,7 @@ class SearchLimits:
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
     # build fails this much later.
     peer_download_wait: float = 5.0
-    outage_duration: float = 30.0  # How long the outcome of one search during an outage influences later searches.
+    outage_duration: float = 30.0  # How long later searches skip that wait after it has timed out.
     # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
     lease_proof_timeout: float = 20.0
     # How long a file from the bucket waits for its checksum record before the upstream is tried, which needs none.

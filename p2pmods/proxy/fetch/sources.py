@@ -34,6 +34,7 @@ from p2pmods.proxy.fetch.peers.client import none_on_internal_error
 from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.errors import PolicyRefusal, Unresponsive
+from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.sources.upstream.proxy.client_env import client_env_for
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
@@ -96,8 +97,6 @@ class Sources:
     searches: dict[Hashable, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
     # The results of the searches that have reached the upstream.
     downloads: dict[FileKey, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
-    # When a neighbor last supplied a file by its hash, on the trio clock.
-    last_neighbor_delivery: float = field(init=False, default=-math.inf)
     # When a wait for a peer's download last timed out, on the trio clock.
     last_wait_timeout: float = field(init=False, default=-math.inf)
 
@@ -248,11 +247,8 @@ class Search:
 
     async def neighbors_during_outage(self) -> FetchResult | None:
         """Try `neighbors` first if the upstream is unreachable, or if a neighbor has just had to stand in for it."""
-        is_outage = (
-            self._sources.upstream.is_offline
-            or trio.current_time() < self._sources.last_neighbor_delivery + self.limits.outage_duration
-        )
-        return await self.neighbors() if is_outage else None
+        state = self._sources.upstream.state
+        return await self.neighbors() if state.is_down or state is UpstreamState.DEGRADED else None
 
     async def neighbors(self) -> FetchResult | None:
         """Request the file from neighbors by its go.sum hash. They are asked at most once per search.
@@ -267,13 +263,13 @@ class Search:
             return None
         if key.kind is FileKind.INFO:
             return synthesized_info(key)
-        is_offline = sources.upstream.is_offline
+        is_offline = sources.upstream.state.is_down
         if not is_offline:
             sources.prover.on_fetch_started(key)
         sources.block_check.start(key)
         found = await none_on_internal_error(sources.peers.fetcher.by_hash(key, self._h1, is_offline=is_offline))
-        if found is not None:
-            sources.last_neighbor_delivery = trio.current_time()
+        if found is not None and not is_offline and not self._is_not_found:
+            sources.upstream.record_stand_in()
         return found
 
     async def running_search(self) -> FetchResult | None:
@@ -316,8 +312,7 @@ class Search:
 
         An `.info` file that the upstream does not know is no reason to wait: `go` probes for many of those.
         """
-        is_not_found = isinstance(self._upstream_error, NotFound) and not self._sources.upstream.is_offline
-        is_probe = is_not_found and self._key.kind is FileKind.INFO
+        is_probe = self._is_not_found and self._key.kind is FileKind.INFO
         found = None
         if isinstance(self.bucket_error, Unavailable) and not is_probe:
             found = await self._from_bucket(None, None, is_last_resort=True)
@@ -332,7 +327,7 @@ class Search:
         During an outage, an `.info` file is left to `providers`, because a prefix probe must not wait until the home
         has noticed the outage too.
         """
-        if self._key.kind is FileKind.INFO and self._sources.upstream.is_unreachable:
+        if self._key.kind is FileKind.INFO and self._sources.upstream.state is UpstreamState.UNREACHABLE:
             return None
         if self._sources.peers is not None:
             await self._sources.peers.fetcher.wait_warmed_up()
@@ -354,11 +349,10 @@ class Search:
     async def providers(self) -> FetchResult | None:
         """Request metadata from any peer that has it.
 
-        This is skipped if the upstream answered "not found". The "not found" of GOPROXY=off does not count, because
-        no server sent it. A redundant prefix probe gets little time, because some peers may be unreachable too.
+        This is skipped if the upstream answered "not found". A redundant prefix probe gets little time, because some
+        peers may be unreachable too.
         """
-        is_not_found = isinstance(self._upstream_error, NotFound) and not self._sources.upstream.is_offline
-        if self._is_zip or is_not_found or (peers := self._directory_peers()) is None:
+        if self._is_zip or self._is_not_found or (peers := self._directory_peers()) is None:
             return None
         found = None
 
@@ -410,6 +404,11 @@ class Search:
                     return await self._claim(peers)
             self._sources.last_wait_timeout = trio.current_time()
         return None
+
+    @property
+    def _is_not_found(self) -> bool:
+        """Whether a server answered "not found". The "not found" of GOPROXY=off does not count."""
+        return isinstance(self._upstream_error, NotFound) and not self._sources.upstream.state.is_down
 
     def _directory_peers(self) -> PeerFetcher | None:
         """Return the peer fetcher, or None if there are no peers or the directory must not see this path."""

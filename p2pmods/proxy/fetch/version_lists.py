@@ -353,7 +353,7 @@ class VersionLists:
         Otherwise uses the versions that this node and its neighbors have cached.
         """
         saved = self._load(path, query_key)
-        is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
+        is_transient = isinstance(tried[-1], Unavailable) and not self._upstream.state.is_down
         if saved is not None and is_transient:
             if isinstance(tried[-1], Unreachable):  # A Git host may be down for hours while teammates publish.
                 with suppress(FetchFailed):
@@ -409,7 +409,7 @@ class VersionLists:
             if found is None and self._peers is not None and is_outage:
                 found = await self._peers.fetcher.versions(path, kind, query)
             bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
-            is_last_resort = is_outage or self._upstream.is_offline
+            is_last_resort = is_outage or self._upstream.state.is_down
             in_bucket = [] if bucket is None else await bucket.versions(path, is_last_resort=is_last_resort)
             return [*(found or ()), *in_bucket]
 

@@ -37,12 +37,9 @@ if TYPE_CHECKING:
     from p2pmods.config.values import DiskLimit
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.maintenance.limits import MaintenanceLimits
-    from p2pmods.sources.upstream.goproxy_list import UpstreamStatistics
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredZip
-
-UPSTREAM_REACHABLE_TTL: Final = 3600.0  # Seconds after its last response for which an upstream counts as reachable.
 
 PEER_ONLY_REASON: Final = "it was cached only for peers"
 
@@ -58,17 +55,6 @@ def limit_in_bytes(limit: DiskLimit, data: Path) -> int | None:
         except OSError:
             return None
     return limit.in_bytes(total)
-
-
-def is_offline(upstream: UpstreamStatistics, *, now: float) -> bool:
-    """Return whether an evicted zip might not be available from the upstream again. `now` is Unix time."""
-    last = upstream.last_success
-    return (
-        upstream.state != "online"
-        or upstream.is_captive
-        or last is None
-        or not 0 <= now - last <= UPSTREAM_REACHABLE_TTL
-    )
 
 
 def evictable_zips(store: Store) -> list[StoredZip]:

@@ -12,6 +12,7 @@ import math
 import time
 import zlib
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -53,17 +54,42 @@ if TYPE_CHECKING:
 
 _VCS: Final = "version control"
 MAX_RECENT_FILES: Final = 64  # the number of files that `statistics` can list as being downloaded
+CONFIRMATION_TTL: Final = 3600.0  # seconds for which a file from a proxy shows that the upstream works
+DEGRADED_DURATION: Final = 30.0  # seconds after a peer has had to stand in for the upstream
 
 T = TypeVar("T")
 
 log = structlog.get_logger()
 
 
+class UpstreamState(Enum):
+    """Whether the upstream can deliver files. Only `Upstream.state` decides this."""
+
+    UP = auto()  # A proxy has delivered a file recently.
+    UNKNOWN = auto()  # Nothing is failing, but no file has arrived recently.
+    DEGRADED = auto()  # It is reachable, but a peer has just had to stand in for it.
+    UNREACHABLE = auto()  # The network is down, or no request gets past the proxies that are.
+    OFFLINE_MODE = auto()  # The node, or the command that the calling task serves, must not contact it.
+    OFF = auto()  # The GOPROXY list is empty or starts with `off`.
+
+    @property
+    def is_down(self) -> bool:
+        """Whether no file can be expected from the upstream."""
+        return self in (UpstreamState.UNREACHABLE, UpstreamState.OFFLINE_MODE, UpstreamState.OFF)
+
+    @property
+    def label(self) -> str:
+        """The name in reports: `online`, `offline` or `off`."""
+        if self is UpstreamState.OFF:
+            return "off"
+        return "offline" if self.is_down else "online"
+
+
 @dataclass(frozen=True, slots=True)
 class UpstreamStatistics:
     """A snapshot of the state of the upstream.
 
-    - `state` is `online`, `offline`, or `off` if the GOPROXY list is empty or starts with `off`.
+    - `state` is the label of the `UpstreamState`.
     - `is_captive` is true if there is probably a captive portal.
     - `steps` are the entries of the GOPROXY list, without credentials.
     - `last_success` is a Unix time, or None if no file has been received yet.
@@ -106,6 +132,7 @@ class Upstream:
         self._vcs = vcs
         self._reachability = reachability
         self._clock = clock
+        self._degraded_until = -math.inf
         # The trio time at which each recent download ended, or infinity while it is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
         self._clients = self._new_clients(privacy.upstream())
@@ -260,33 +287,35 @@ class Upstream:
         return self._reachability.is_forced_offline
 
     @property
-    def is_unreachable(self) -> bool:
-        """Whether requests are allowed but no upstream host responds."""
-        return self._reachability.is_offline and not self.is_forced_offline
+    def state(self) -> UpstreamState:
+        """The state of the upstream. It may change the order of sources, but must not be a reason to fail."""
+        steps = self._clients_for(self.steps).steps
+        now = trio.current_time()
+        if not steps or steps[0].kind == "off":
+            return UpstreamState.OFF
+        if self.is_forced_offline:
+            return UpstreamState.OFFLINE_MODE
+        if self._reachability.is_network_down or self._ends_at_dead_proxy(steps):
+            return UpstreamState.UNREACHABLE
+        if now < self._degraded_until:
+            return UpstreamState.DEGRADED
+        last_success = self._client.last_success
+        if last_success is None or self._reachability.is_captive(now=now):
+            return UpstreamState.UNKNOWN
+        return UpstreamState.UP if 0 <= self._clock() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
 
-    @property
-    def is_offline(self) -> bool:
-        """Whether the upstream is unavailable for any reason: it is turned off, unreachable, or in offline mode."""
-        steps = self.steps
-        return (
-            _is_off(steps)
-            or (self._reachability.is_offline and steps == self._clients.steps)
-            or self.is_forced_offline
-        )
+    def record_stand_in(self) -> None:
+        """Record that a peer has supplied a file because the upstream was failing or slow."""
+        self._degraded_until = trio.current_time() + DEGRADED_DURATION
 
     def statistics(self) -> UpstreamStatistics:
         """Return a snapshot for the status report, the metrics and the dashboard."""
-        steps, hosts = self._clients_for(self.steps).steps, self._client.statistics()
-        successes = [host.last_success for host in hosts if host.last_success is not None]
-        state = "offline" if self._reachability.is_offline or self._ends_at_dead_proxy(steps) else "online"
-        if _is_off(steps):
-            state = "off"
         return UpstreamStatistics(
-            state,
+            self.state.label,
             self._reachability.is_captive(now=trio.current_time()),
-            tuple(step.redacted for step in steps),
-            max(successes, default=None),
-            hosts,
+            tuple(step.redacted for step in self.steps),
+            self._client.last_success,
+            self._client.statistics(),
             tuple(
                 key
                 for key, ended in self._finished_at.items()
@@ -425,10 +454,6 @@ class Upstream:
             raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
         else:
             await fetch_from_directory(step.redacted, path, kind, sink)
-
-
-def _is_off(steps: tuple[ProxyStep, ...]) -> bool:
-    return not steps or steps[0].kind == "off"
 
 
 async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:

@@ -82,7 +82,7 @@ class SumdbAccess:
             return full[: int(match[2]) * _HASH_SIZE]
 
     async def _route(self, name: str, url: str | None) -> _Route:
-        if self._reachability.is_offline:
+        if self._reachability.is_network_down:
             # Skip the lock: one request may try the host, and the others must fail fast.
             return self._cached_route(name, url) or await self._refresh_route(name, url)
         async with self._route_lock:

@@ -61,9 +61,9 @@ async def test_lag_does_not_mark_the_network_as_down(autojump_clock):
         await ConnectWatchdog(reachability, "host:443", unresponsive_timeout=1.5, connect_timeout=10).watch(
             lambda: lagging_work(autojump_clock, 5)
         )
-        assert not reachability.is_offline
+        assert not reachability.is_network_down
         with pytest.raises(ConnectTimeout):
             await ConnectWatchdog(reachability, "host:443", unresponsive_timeout=1.5, connect_timeout=10).watch(
                 trio.sleep_forever
             )
-    assert reachability.is_offline
+    assert reachability.is_network_down

@@ -19,9 +19,8 @@ from p2pmods.node import status as node_status
 from p2pmods.node.control import store_commands
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.maintenance import disk_limit as disk_limiter
-from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
+from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, limit_in_bytes
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
-from p2pmods.sources.upstream.goproxy_list import UpstreamStatistics
 from p2pmods.store.eviction_and_withdrawal import TEAM_WATER, Demand
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
@@ -277,27 +276,6 @@ async def test_failing_index_is_retried_with_backoff(
     with trio.move_on_after(MaintenanceLimits().first_check_delay + 10 * MaintenanceLimits().check_interval):
         await limited.disk_limiter.run()
     assert calls == 4  # After 0, 1, 3 and 7 intervals.
-
-
-@pytest.mark.parametrize(
-    ("state", "is_captive", "last", "expected"),
-    [
-        ("online", False, 0.0, False),
-        ("online", False, 3600.0, False),
-        ("online", False, 3601.0, True),
-        ("online", False, -1.0, True),
-        ("online", False, None, True),
-        ("online", True, 0.0, True),
-        ("offline", False, 0.0, True),
-        ("off", False, 0.0, True),
-    ],
-)
-def test_upstream_counts_as_offline_without_a_response_in_the_last_hour(
-    state: str, is_captive: bool, last: float | None, expected: bool
-) -> None:
-    """`last` is the number of seconds since the upstream's last success."""
-    success = None if last is None else 10_000.0 - last
-    assert is_offline(UpstreamStatistics(state, is_captive, (), success, ()), now=10_000.0) is expected
 
 
 def test_copies_are_refused_when_they_do_not_fit_or_nothing_can_be_evicted(limited: LimitedStore) -> None:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
 
 from p2pmods.base.errors import InvalidVersion, NotFound, Refused, SourceError, Unavailable
 from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.file_url import file_path
+from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
@@ -173,6 +176,21 @@ async def test_the_state_is_offline_exactly_if_downloads_fail_while_another_host
     except Unavailable:
         expected = "offline"
     assert upstreams.statistics().state == expected
+
+
+@pytest.mark.parametrize(
+    ("age", "is_captive", "is_up"),
+    [(0, False, True), (3500, False, True), (3700, False, False), (-100, False, False), (0, True, False)],
+)
+async def test_upstream_is_known_to_be_up_only_for_an_hour_after_a_file(fake, client, age, is_captive, is_up):
+    upstreams = upstream(fake.url, client)
+    assert upstreams.state is UpstreamState.UNKNOWN
+    await fetch_mod_source(upstreams)
+    assert upstreams.state is UpstreamState.UP
+    client.last_success = time.time() - age
+    if is_captive:
+        client.reachability.saw_captive_portal(now=trio.current_time())
+    assert upstreams.state is (UpstreamState.UP if is_up else UpstreamState.UNKNOWN)
 
 
 async def test_dead_proxy_before_a_pipe_is_tried_only_once(second: FakeUpstream, client: ProxyClient) -> None:

@@ -98,7 +98,9 @@ class LocalByHash:
         if not self._store.pinned.has(key, h1):
             return None
         expected_hashes = (
-            self._prover.cached_hashes(key) if self._upstream.is_offline else await self._prover.expected_hashes(key)
+            self._prover.cached_hashes(key)
+            if self._upstream.state.is_down
+            else await self._prover.expected_hashes(key)
         )
         if any(expected.h1 != h1 for expected in expected_hashes):
             return None

@@ -90,12 +90,8 @@ class HostReachability:
         return f"{'the node' if self._forced else 'this command'} is in offline mode"
 
     @property
-    def is_offline(self) -> bool:
-        """Whether offline mode is on, or a host is in an outage and no other host has responded recently."""
-        return self.is_forced_offline or self._is_network_down
-
-    @property
-    def _is_network_down(self) -> bool:
+    def is_network_down(self) -> bool:
+        """Whether a host is in an outage and no other host has responded recently."""
         starts = [outage.since for host, outage in self._outages.items() if not _is_route(host)]
         if not starts:
             return False
@@ -177,7 +173,7 @@ class HostReachability:
             return max(RETRIAL_TIMEOUT, usual)
         last_contact = self._last_contact_at.get(host, -math.inf)
         attempts = [outage.last_attempt_at for outage in self._outages.values() if outage.since >= last_contact]
-        if attempts and (self._is_network_down or now - max(attempts) < PROBE_DURATION):
+        if attempts and (self.is_network_down or now - max(attempts) < PROBE_DURATION):
             return max(self.unresponsive_timeout(SHARED_OUTAGE_TIMEOUT), usual)
         return math.inf
 
@@ -216,16 +212,16 @@ class HostReachability:
             self._set_outage(host, Outage(since, started, now + RETRY_HOLDOFF))
 
     def _set_outage(self, host: str, outage: Outage) -> None:
-        was_down = self._is_network_down
+        was_down = self.is_network_down
         if host not in self._outages:
             self.on_suspicion()
         self._outages[host] = outage
-        if self._is_network_down and not was_down:
+        if self.is_network_down and not was_down:
             self.on_offline()
 
     def succeeded(self, host: str, *, now: float) -> None:
         """Record a response from `host`. If the node was offline, this ends the outages of all hosts."""
-        was_down = self._is_network_down and not _is_route(host)
+        was_down = self.is_network_down and not _is_route(host)
         if was_down and host in self._outages:
             self._outages.clear()
         self._outages.pop(host, None)
@@ -244,7 +240,7 @@ class HostReachability:
             return None
         in_outage = [host for host in known if host in self._outages]
         candidates = [host for host in in_outage if now - self._last_request_at.get(host, -math.inf) < PROBE_DURATION]
-        if candidates and self._is_network_down:
+        if candidates and self.is_network_down:
             candidates += [host for host in known if host in self._last_contact_at and host not in self._outages]
         host = min(candidates, key=lambda candidate: self._last_probe_at.get(candidate, -math.inf), default=None)
         if host is not None:

@@ -171,6 +171,7 @@ class ProxyClient:
         environ = os.environ if environ is None else environ
         self.reachability = reachability
         self.limits = limits
+        self.last_success: float | None = None  # the Unix time at which any host last delivered a file
         self._pool = ConnectionPool(environ, self.limits.idle_timeout)
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
@@ -410,7 +411,8 @@ class ProxyClient:
             self.reachability.succeeded(authority, now=now)
         if error is None:
             self.reachability.file_received()
-            request.host.succeeded(at=self._clock())
+            self.last_success = self._clock()
+            request.host.succeeded(at=self.last_success)
         elif request.transfer.method != b"HEAD":  # Many proxies lack HEAD, so a GET follows and is counted instead.
             request.host.failed(error)
 

@@ -79,9 +79,9 @@ def test_concurrent_failures_count_once() -> None:
 def test_unresponsive_host_that_accepts_a_connection_recovers_and_raises_the_timeout() -> None:
     state = HostReachability()
     state.mark_unresponsive(HOST, started=0)
-    assert state.is_offline
+    assert state.is_network_down
     state.connected(HOST, elapsed=3, now=3)
-    assert not state.is_offline
+    assert not state.is_network_down
     assert state.unresponsive_timeout(1.5) > 3
     state.network_changed()
     assert state.unresponsive_timeout(1.5) == 1.5
@@ -98,10 +98,10 @@ def test_node_is_offline_when_all_hosts_fail_and_one_response_resets_them_all() 
     state = HostReachability()
     fail_request(state, HOST, now=0)
     fail_request(state, OTHER, now=1)
-    assert state.is_offline
+    assert state.is_network_down
     state.succeeded(HOST, now=2)
     assert state.begin_attempt(OTHER, now=2) == 0
-    assert [state.is_offline] == [False]
+    assert [state.is_network_down] == [False]
 
 
 def test_outage_of_one_host_persists_without_making_the_node_offline() -> None:
@@ -109,7 +109,7 @@ def test_outage_of_one_host_persists_without_making_the_node_offline() -> None:
     state.succeeded(OTHER, now=0)
     fail_request(state, HOST, now=0)
     state.succeeded(OTHER, now=1)
-    assert not state.is_offline
+    assert not state.is_network_down
     assert state.begin_attempt(HOST, now=1) > 0
 
 
@@ -117,9 +117,9 @@ def test_node_stays_online_if_the_proxy_responds_but_a_vcs_host_does_not() -> No
     state = HostReachability()
     state.succeeded(HOST, now=10)
     state.mark_unresponsive(OTHER, started=11)
-    assert not state.is_offline
+    assert not state.is_network_down
     state.mark_unresponsive(HOST, started=12)
-    assert state.is_offline
+    assert state.is_network_down
 
 
 def test_previously_healthy_host_is_probed_to_tell_a_network_outage_from_a_host_outage() -> None:
@@ -128,10 +128,10 @@ def test_previously_healthy_host_is_probed_to_tell_a_network_outage_from_a_host_
     later = 10 * PROBE_DURATION
     assert state.begin_attempt(HOST, now=later) == 0
     fail_request(state, HOST, now=later)
-    assert state.is_offline
+    assert state.is_network_down
     assert [state.next_to_probe([HOST, OTHER], now=later + 1 + at) for at in range(3)] == [HOST, OTHER, HOST]
     state.succeeded(OTHER, now=later + 4)
-    assert not state.is_offline
+    assert not state.is_network_down
     assert state.is_in_outage(HOST)
 
 
@@ -230,13 +230,13 @@ def test_network_change_ends_all_outages() -> None:
     fail_request(state, now=0)
     state.network_changed()
     assert state.begin_attempt(HOST, now=0) == 0
-    assert not state.is_offline
+    assert not state.is_network_down
 
 
 def test_offline_mode_overrides_a_successful_request() -> None:
     state = HostReachability(forced=True)
     state.succeeded(HOST, now=0)
-    assert state.is_offline
+    assert state.is_forced_offline
 
 
 def test_captive_portal_is_forgotten_after_its_ttl_or_a_network_change() -> None:

@@ -43,7 +43,7 @@ async def test_fail_fast_request_to_an_unresponsive_host_fails_at_once() -> None
     with unresponsive_listener() as host, open_client() as client, fail_fast():
         with trio.fail_after(1), pytest.raises(Unresponsive):
             await client.get(url_of(host), MODULE, ResourceKind.MOD)
-        assert client.reachability.is_offline
+        assert client.reachability.is_network_down
         started = trio.current_time()
         for _ in range(20):
             with pytest.raises(Unresponsive):
@@ -84,7 +84,7 @@ async def test_host_that_recovers_serves_the_waiting_requests() -> None:
                 host.listen(100)
                 await nursery.start(server.serve, trio.SocketListener(trio.socket.from_stdlib_socket(host)))
             nursery.cancel_scope.cancel()
-        assert not client.reachability.is_offline
+        assert not client.reachability.is_network_down
 
 
 async def _succeed(client: ProxyClient, url: str) -> None:
@@ -163,5 +163,5 @@ async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unre
         else:
             assert not await client.is_internal("https://proxy.example.com")
             assert await client.is_internal("https://10.1.2.3")
-    assert not client.reachability.is_offline
+    assert not client.reachability.is_network_down
     client.close()

@@ -201,7 +201,7 @@ async def test_login_page_is_reported_as_a_captive_portal(
     error = await failure(fake, client, key)
     assert isinstance(error, Unreachable)
     assert "HTML page instead of the file (captive portal" in error.reason
-    assert client.reachability.is_offline
+    assert client.reachability.is_network_down
 
 
 @pytest.mark.parametrize("portal", [faults.login_page(), faults.status(511)], ids=["login page", "511"])

@@ -122,7 +122,7 @@ async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: fau
     server.fault("", fault)
     async with server.running():
         await client.probe(authority)
-        assert not client.reachability.is_offline
+        assert not client.reachability.is_network_down
 
 
 @pytest.mark.parametrize("fault", [faults.login_page(), faults.hang()])
@@ -133,13 +133,13 @@ async def test_login_page_or_timeout_does_not_end_the_outage(
     server.fault("", fault)
     async with server.running():
         await impatient_client.probe(authority)
-        assert impatient_client.reachability.is_offline
+        assert impatient_client.reachability.is_network_down
 
 
 async def test_failed_probe_keeps_the_node_offline(client: ProxyClient) -> None:
     _, authority = await fail_to_reach(client)
     await client.probe(authority)
-    assert client.reachability.is_offline
+    assert client.reachability.is_network_down
 
 
 async def test_connection_from_before_an_outage_is_not_reused(impatient_client: ProxyClient) -> None:

@@ -99,7 +99,7 @@ async def test_every_kind_of_route_has_a_deadline(tmp_path: Path, url: str, envi
             with client_waits(client_env=env), fail_fast(), pytest.raises(Unresponsive) as caught:
                 await vcs.versions(LIB)
     assert "s3cret" not in str(caught.value)
-    assert not client.reachability.is_offline, "a Git host says nothing about the internet"
+    assert not client.reachability.is_network_down, "a Git host says nothing about the internet"
 
 
 async def test_run_that_waits_for_the_lock_of_a_clone_has_the_same_deadline(tmp_path: Path) -> None:
