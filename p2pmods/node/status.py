@@ -68,6 +68,7 @@ class StatusReporter:
             "swarms": core.swarms.report(),
             "all_peers": [peer_summary(peer) for peer in core.swarms.commands.peers_in_all_swarms()],
             "failures": [failure.to_json() for failure in failures],
+            "old_answers": list(self.fetch.failures.old_answers.values()),
             "private": core.privacy.to_json(),
             "uninspected": self.go_sessions.last_uninspected,
             "serves_remote": not config.listen.is_loopback,

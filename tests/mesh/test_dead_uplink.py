@@ -34,6 +34,6 @@ async def test_download_from_a_peer_does_not_wait_for_a_dead_uplink(world: World
         await wait_offered(bob)
         with trio.fail_after(5):
             assert await download(bob) == FROM_PEERS
-        with trio.fail_after(7):
+        with trio.fail_after(14):  # The first request for the newest version gives the upstream 10 s.
             assert (await bob.get(f"/{WIDGET.path}/@v/list")).text == f"{WIDGET.version}\n"
         assert (await bob.status())["upstream"]["state"] == "offline"

@@ -55,6 +55,8 @@ class RequestContext:
 
     is_offline: bool = False  # the command was run with `--offline`
     fail_fast_timeout: float = math.inf  # seconds; see `fail_fast`
+    # The trio time of the command's first request. An outage that was seen earlier must not make the command fail.
+    started_at: float = math.inf
     uses_reserve: bool = False  # files are stored even if the disk is low on space; see `store/free_space.py`
     may_use_vcs: bool = True  # false for a client that must not make the node run version control
     may_prompt: bool = True  # false if no command may be run for credentials, because it might ask the user

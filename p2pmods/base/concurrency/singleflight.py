@@ -137,6 +137,10 @@ class ModuleSingleflight(_SingleflightBase[T]):
     Each call names the module, so that two clients never share the download of a private one.
     """
 
+    def is_running(self, path: str, key: Hashable) -> bool:
+        """Return whether `get` would join work that is already in progress."""
+        return bool(self._in_flight) and (key, current_context().sharing_key(path)) in self._in_flight
+
     async def get(self, path: str, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
         """Start or join the work for `key`, which downloads from module `path`, and wait for its value."""
         return await self._start((key, current_context().sharing_key(path)), call).wait()

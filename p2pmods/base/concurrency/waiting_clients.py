@@ -73,23 +73,37 @@ class Waiters:
 
 @contextmanager
 def client_waits(
-    *, is_offline: bool = False, uses_reserve: bool = False, client_env: ClientEnv | None = None
+    *,
+    is_offline: bool = False,
+    uses_reserve: bool = False,
+    client_env: ClientEnv | None = None,
+    started_at: float = math.inf,
 ) -> Iterator[None]:
     """Run this block, and the tasks started in it, as a request that a client is waiting for.
 
     The arguments become the fields of the same name in the request's `RequestContext`.
     """
-    client = Waiters()
-    client._add_clients(+1)
     context = RequestContext(
         is_offline=is_offline,
         fail_fast_timeout=current_context().fail_fast_timeout,
         uses_reserve=uses_reserve,
         client_env=None if client_env is None else weakref.ref(client_env),
-        waiters=client,
+        started_at=started_at,
     )
+    with as_waiting_client(context):
+        yield
+
+
+@contextmanager
+def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
+    """Give this block the patience of a waiting client, in `context` or else the current one.
+
+    Background work that uses this must set a deadline of its own.
+    """
+    client = Waiters()
+    client._add_clients(+1)
     try:
-        with using_context(context):
+        with using_context(replace(context or current_context(), waiters=client)):
             yield
     finally:
         client._add_clients(-1)

@@ -109,6 +109,15 @@ class UninspectedReport(TypedDict):
     hint: str
 
 
+class OldAnswerReport(TypedDict):
+    """A version list or query that was answered from the cache, because the upstream failed."""
+
+    at: float
+    name: str
+    version: str  # the result of the query, or the newest version in the list
+    reason: str
+
+
 class FailureReport(TypedDict):
     """A recent request that no source could serve."""
 
@@ -246,6 +255,7 @@ class StatusReport(TypedDict):
 
     # Only a running node reports these.
     private: NotRequired[PrivacyReport]
+    old_answers: NotRequired[list[OldAnswerReport]]  # newest last
     uninspected: NotRequired[UninspectedReport | None]
     share: NotRequired[ShareReport | None]
     health: NotRequired[HealthReport]

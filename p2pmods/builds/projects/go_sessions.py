@@ -52,7 +52,9 @@ from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import read_sums
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.h1 import GoSum
+from p2pmods.go.gomod.version_query import may_move
 from p2pmods.proxy.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.sources.upstream.prefix_search import PrefixSearch
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
@@ -286,7 +288,9 @@ class GoSessions:
         self._record_command(process, session, command, editor)
         targets = command.targets if command.name in ("get", "install", "run") else ()
         session.stats.record_targets(targets)
-        if command.name != "get":
+        if command.name == "get":
+            session.upgrades = None
+        else:
             self._used_files.record_tools(session, targets)
         plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
         plan.downloads_all = command.name == "mod download"
@@ -294,7 +298,7 @@ class GoSessions:
         session.prefix_search = PrefixSearch(
             targets,
             has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
-            is_tool=command.name in ("install", "run"),
+            upgrades_all=command.flags.get("u", "false") != "false",
             is_listed=partial(_is_listed, ref(session)),
         )
         self._nursery.start_soon(self._read_project, session, command, program, plan, has_go_sum)
@@ -314,6 +318,8 @@ class GoSessions:
                 plan.request_h1 = pins.request_h1
             if self._used_files.is_recording:
                 session.location = await read(partial(locate, command.directory, [files])) or session.location
+            if files is not None and session.upgrades is None:
+                session.upgrades = await read(partial(_read_upgrades, command, files))
         finally:
             has_go_sum.set()
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
@@ -500,6 +506,15 @@ def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
             lines = read_sums(files.sums).hashes.items()
             return files, GoSum({name: h1 for name, h1 in lines if h1.endswith("=")})
     return files, None
+
+
+def _read_upgrades(command: GoCommand, files: GoFiles) -> Upgrades | None:
+    """Return what a `go get` command may change, or None if its project is unreadable. This may block."""
+    if not any(may_move(target.partition("@")[2]) for target in command.targets if "@" in target):
+        return NO_UPGRADES
+    with suppress(P2pmodsError, OSError):
+        return Upgrades.of(command.targets, files.read(MAX_GO_MOD_BYTES))
+    return None
 
 
 def _is_listed(reference: ref[Session], path: str, version: str | None) -> bool:

@@ -12,6 +12,7 @@ as 404.
 from __future__ import annotations
 
 import hmac
+import math
 import secrets
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
@@ -19,10 +20,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import HashMismatch
 from p2pmods.builds.projects.location import UNKNOWN, Location
 from p2pmods.builds.projects.session_stats import SessionStats
 from p2pmods.config.tokens import API_TOKEN_NAME
+from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -55,6 +58,7 @@ class Session:
     is_offline: bool = False  # treat the node as offline for this command
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free
     client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
+    upgrades: Upgrades | None = NO_UPGRADES  # None for a `go get` whose project has not been read
     prefetch_plan: PrefetchPlan | None = None
     prefix_search: PrefixSearch | None = None  # set for an identified `go` command
     is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
@@ -64,6 +68,7 @@ class Session:
     token: str = ""
     started_at: float = 0.0  # monotonic seconds
     last_used_at: float = 0.0
+    first_request_at: float = math.inf  # on the trio clock
     has_ended: bool = False
 
     @property
@@ -131,17 +136,23 @@ class Access:
     def is_offline(self) -> bool:
         return self.session is not None and self.session.is_offline
 
-    @property
-    def uses_reserve(self) -> bool:
-        return self.session is not None and self.session.uses_reserve
+    def waiting(self) -> AbstractContextManager[None]:
+        """Return the context in which to handle a request that this client is waiting for."""
+        session = self.session
+        now = trio.current_time()
+        if session is None:
+            return client_waits(started_at=now)
+        session.first_request_at = min(session.first_request_at, now)
+        return client_waits(
+            is_offline=session.is_offline,
+            uses_reserve=session.uses_reserve,
+            client_env=session.client_env,
+            started_at=now if session.is_launcher else session.first_request_at,  # A launcher has many commands.
+        )
 
     def pending_request(self, name: str) -> AbstractContextManager[None]:
         """Return a context in which the session, if there is one, counts `name` as pending."""
         return nullcontext() if self.session is None else self.session.stats.pending_request(name)
-
-    @property
-    def client_env(self) -> ClientEnvironment | None:
-        return None if self.session is None else self.session.client_env
 
 
 class SessionRegistry:

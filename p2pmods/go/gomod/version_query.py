@@ -51,6 +51,11 @@ def names_version(query: str, version: str) -> bool:
     return query in (version, tag)
 
 
+def may_move(query: str) -> bool:
+    """Return whether the answer to `query` can change, unlike that for a complete version or a commit hash."""
+    return _is_prefix(query) or not (is_valid(query) or _COMMIT_HASH.fullmatch(query))
+
+
 def is_list_query(query: str) -> bool:
     """Return whether `query` is resolved from the version list, as `v1`, `v1.2`, `<v1.5.0` and `>=v1.2.0` are."""
     return query.startswith(("<", ">")) or _is_prefix(query)

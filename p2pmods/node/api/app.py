@@ -176,9 +176,7 @@ class App:
         cached_only = cached_only or request.headers.get("disable-module-fetch", "").lower() == "true"
         access = await self._go_sessions.identify(request, access, lambda: self._module_proxy.is_final(route))
         with (
-            client_waits(
-                is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
-            ),
+            access.waiting(),
             access.pending_request(describe_route(route)),
         ):
             return await self._dispatch(route, request, access, path, cached_only=cached_only)

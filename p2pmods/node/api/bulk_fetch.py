@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, Self
 import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
-from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.httpd.parser import ServerLimits
 from p2pmods.node.api.routes import FileRoute
 
@@ -69,9 +68,7 @@ class BulkFetch:
         with (
             self._scope,
             self._send_channel,
-            client_waits(
-                is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
-            ),
+            access.waiting(),
         ):
             await prefetcher.fetch_all(files, self._fetch)
 

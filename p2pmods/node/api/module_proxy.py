@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
     from p2pmods.proxy.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
-    from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
+    from p2pmods.proxy.fetch.version_lists import OldAnswer, VersionLists, VersionResponse
     from p2pmods.proxy.ingest.write_behind import WriteBehind
     from p2pmods.store.store import Store
 
@@ -235,12 +235,14 @@ class ModuleProxyApi:
                 return response
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)
-                self._record_listing(access.session, list_name(path), listing.withheld)
-                return listing_response(_for_command(listing, path, access), "text/plain; charset=utf-8")
+                _check_no_downgrade(list_name(path), path, None, listing.old, access.session)
+                self._record_listing(access.session, list_name(path), listing)
+                return listing_response(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
                 listing = await self._version_lists.query(path, query, cached_only=cached_only)
-                self._record_listing(access.session, query_name(path, query))
-                return listing_response(_for_command(listing, path, access), "application/json")
+                _check_no_downgrade(query_name(path, query), path, query, listing.old, access.session)
+                self._record_listing(access.session, query_name(path, query), replace(listing, withheld=""))
+                return listing_response(listing, "application/json")
 
     async def _get(
         self,
@@ -353,18 +355,34 @@ class ModuleProxyApi:
             self._response_cache.put(target, CachedResponse(prerender(response), result))
         return response
 
-    def _record_listing(self, session: Session | None, name: str, withheld: str | None = None) -> None:
+    def _record_listing(self, session: Session | None, name: str, listing: VersionResponse) -> None:
         self._failures.record_success(name)
+        if listing.old is not None:
+            self._failures.record_old_answer(name, listing.old.version, listing.old.cause)
+        elif listing.source is not SourceKind.STORE:
+            self._failures.forget_old_answer(name)
         if session is not None:
-            session.stats.record_listing(name, withheld)
+            session.stats.record_listing(name, listing.withheld)
 
 
-def _for_command(listing: VersionResponse, path: str, access: Access) -> VersionResponse:
-    """Leave out versions without a go.mod if the command reads the newest one only to check for deprecation."""
-    search = None if access.session is None else access.session.prefix_search
-    if listing.readable is None or search is None or not search.runs_exact_version(path):
-        return listing
-    return replace(listing, body=listing.readable)
+def _check_no_downgrade(
+    name: str, path: str, branch: str | None, old: OldAnswer | None, session: Session | None
+) -> None:
+    """Raise FetchFailed if an old answer could lower a requirement in the client's go.mod.
+
+    If that file is unknown, any version on this machine may be the required one.
+    """
+    if old is None:
+        return
+    upgrades = None if session is None or session.is_launcher else session.upgrades
+    if upgrades is not None:
+        higher = upgrades.lowered_by(path, branch, old.version)
+    else:
+        higher = None if branch is None or old.highest_known == old.version else old.highest_known
+    if higher is not None:
+        summary = f"the last known answer would be a downgrade from {higher}"
+        advice = f"try again later, or request the version {old.version}"
+        raise FetchFailed(name, FailureVerdict.UNAVAILABLE, [old.cause], summary, advice)
 
 
 def _with_remote_advice(failure: FetchFailed) -> FetchFailed:

@@ -41,6 +41,7 @@ UNREACHABLE_PEER_HINT: Final = (
 )
 RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
 UNINSPECTED_AGE: Final = 3600.0  # Seconds for which a `go` command that the node could not inspect does.
+OLD_ANSWER_AGE: Final = 3600.0  # Seconds for which an old answer to a version query does.
 CERTIFICATE_WARNING_PERIOD: Final = 24 * 3600.0  # Seconds. Short, because some certificates last only a few days.
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
@@ -439,6 +440,15 @@ def _downloads(report: StatusReport) -> Iterator[Finding]:
         yield notice("downloads", f"a download failed recently: {failures[-1]['name']}", advice)
 
 
+def _old_answers(report: StatusReport) -> Iterator[Finding]:
+    if answers := [entry for entry in report.get("old_answers", []) if time.time() - entry["at"] < OLD_ANSWER_AGE]:
+        last = answers[-1]
+        query = last["name"].replace("/@v/list", "@latest")
+        others = f" and {len(answers) - 1} more" if len(answers) > 1 else ""
+        text = f"a command got an old answer for {query} ({last['version']}){others}: {last['reason']}"
+        yield notice("downloads", text, "to get any newer version, run the command again when the host responds")
+
+
 def _always(_: StatusReport) -> bool:
     return True
 
@@ -470,6 +480,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_running, _private_patterns),
     (_running, _uninspected),
     (_running, _upstream),
+    (_running, _old_answers),
     (_running, _clock),
     (_running, _bucket),
     (_running, _mesh_off),

@@ -60,7 +60,7 @@ from p2pmods.proxy.ingest.fetch_result import (
     failure_verdict,
     synthesized_info,
 )
-from p2pmods.sources.upstream.errors import PolicyRefusal
+from p2pmods.sources.upstream.errors import PolicyRefusal, Unreachable
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -200,15 +200,18 @@ class Fetcher:
         return None
 
     async def _find(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
-        joined_prefetch = has_waiting_client() and key in self._prefetching
+        joined_prefetch = key in self._prefetching
+        joined_search = self._singleflight.is_running(key.module.path, (key, cached_only, h1))
         try:
             result = await self._get(key, cached_only=cached_only, h1=h1)
         except FetchFailed as failure:
             self._store.check_allowed(key)  # if the search led to a withdrawal, that is the better error
-            if not joined_prefetch or failure.verdict is not FailureVerdict.UNAVAILABLE:
+            # A prefetch ran at low priority among many others, so its failure says little. An earlier client's search
+            # may have met an outage that has ended since. In both cases, this client gets an attempt of its own.
+            met_outage = any(isinstance(error, Unreachable) for error in failure.tried)
+            should_retry = has_waiting_client() and (joined_prefetch or (joined_search and met_outage))
+            if not should_retry or failure.verdict is not FailureVerdict.UNAVAILABLE:
                 raise
-            # We joined a prefetch that was already running. It ran at low priority among many others, so its failure
-            # says little. Retry once, now that a client is waiting.
             result = await self._get(key, cached_only=cached_only, h1=h1)
         if has_waiting_client() and (prefetched := self._prefetch_sources.pop(key, None)) is not None:
             result = replace(result, source=prefetched.source, provider=prefetched.provider, delta=prefetched.delta)

@@ -1,4 +1,4 @@
-"""Remembers the most recent failed requests, for `p2pmods status`.
+"""Remembers the most recent failed requests, and the version queries that got an old answer, for `p2pmods status`.
 
 If GOPROXY contains a `|`, `go` prints only the last proxy's error, so the user may never see this node's. A failure
 is forgotten when the same request succeeds.
@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.errors import NotFound, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.proxy.fetch.probe_failure_filter import enclosing_infos, find_probes, may_be_probe
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict
@@ -18,7 +19,7 @@ from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from p2pmods.base.reports.status import FailureReport
+    from p2pmods.base.reports.status import FailureReport, OldAnswerReport
     from p2pmods.proxy.ingest.fetch_result import FetchFailed
 
 # The maximum number of failures to remember.
@@ -60,6 +61,7 @@ class RecentFailures:
         self._clock = clock
         self._failures: deque[Failure] = deque(maxlen=MAX_FAILURES)
         self._successes: BoundedDict[str, None] = BoundedDict(MAX_SUCCESSES)
+        self.old_answers: BoundedDict[str, OldAnswerReport] = BoundedDict(MAX_FAILURES)
         self._log = FailureLog("failed to serve a request")
         self.totals = {FailureVerdict.UNAVAILABLE: 0, FailureVerdict.REFUSED: 0}
 
@@ -93,6 +95,15 @@ class RecentFailures:
         if self._failures:
             for old in [failure for failure in self._failures if failure.name == name]:
                 self._failures.remove(old)
+
+    def record_old_answer(self, name: str, version: str, cause: SourceError) -> None:
+        """Record that a query was answered from the cache. An upstream without the module has no newer answer."""
+        if not isinstance(cause, NotFound):
+            self.old_answers[name] = {"at": self._clock(), "name": name, "version": version, "reason": str(cause)}
+
+    def forget_old_answer(self, name: str) -> None:
+        """Record that a client has received the upstream's answer to a query."""
+        self.old_answers.pop(name, None)
 
     def recent(self, is_cached: Callable[[str], bool]) -> tuple[Failure, ...]:
         """Return the failures, leaving out prefix probes and files that have been cached since."""

@@ -1,8 +1,9 @@
 """Answers `@v/list`, `@latest` and version queries such as a branch name.
 
 These responses can change, so the node requests them from the upstream every time, as `go` does, and a tag that was
-just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
-response. Versions that were imported or published here are added, because their origin may no longer have them.
+just pushed shows up at once. Versions that were imported or published here are added, because their origin may no
+longer have them. A command that asks for the newest version gets an old answer only if the request has failed, or if
+the host has been silent for SILENCE_TIMEOUT.
 
 Offline, the node lists every version that it knows of: those of the last response, and those that it, its bucket or
 its neighbors (the peers that it asks directly) have. A shortened list would make `go get x@latest` downgrade
@@ -21,7 +22,7 @@ from __future__ import annotations
 import math
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -49,8 +50,9 @@ from p2pmods.go.gomod.paths import module_path_prefixes
 from p2pmods.go.gomod.semver import is_pseudo_version
 from p2pmods.go.gomod.version_list import format_list, parse_list, sort_versions
 from p2pmods.go.gomod.version_list import latest as latest_of
-from p2pmods.go.gomod.version_query import is_list_query, names_version, resolve_latest, resolve_query
+from p2pmods.go.gomod.version_query import is_list_query, may_move, names_version, resolve_latest, resolve_query
 from p2pmods.go.gomod.zipdirectory import read_directory
+from p2pmods.proxy.fetch.abandoned_queries import AbandonedQueries
 from p2pmods.proxy.fetch.cache_contents import listed_kind
 from p2pmods.proxy.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.proxy.fetch.withdrawals import refused_failure
@@ -61,8 +63,9 @@ from p2pmods.proxy.ingest.fetch_result import (
     FetchResult,
     failure_verdict,
 )
-from p2pmods.sources.upstream.errors import Unreachable, Unresponsive
-from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe
+from p2pmods.sources.upstream.errors import Unresponsive
+from p2pmods.sources.upstream.net.circuit_breaker import SILENCE_TIMEOUT
+from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe, needs_newest
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import SavedResponse
@@ -77,9 +80,11 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.sources import Sources
     from p2pmods.store.trust.evidence import Source
 
+    UpstreamQuery = Callable[[], Awaitable[tuple[bytes, Source]]]
+
 # The size in bytes of the largest response that is parsed without a thread, which takes tens of milliseconds.
 MAX_INLINE_PARSE_SIZE: Final = 4 << 10
-# Seconds that an unresponsive upstream gets for each step of a request before the node lists cached versions instead.
+# Seconds that an unresponsive upstream gets for each step of a request whose answer does not decide a version.
 # Connecting over a satellite link takes three.
 UNRESPONSIVE_TIMEOUT: Final = 3.2
 MAX_REMEMBERED_LISTS: Final = 4096  # modules
@@ -90,17 +95,27 @@ log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
+class OldAnswer:
+    """Describes a response that came from the cache, because the upstream failed with `cause`."""
+
+    cause: SourceError
+    version: str  # the result of a query, or the newest version in a list
+    highest_known: str  # the highest version of the module on this machine, including pseudo-versions
+
+
+@dataclass(frozen=True, slots=True)
 class VersionResponse:
     """The response to a version list or query, and its source.
 
     If the cooldown hides the module's newest version, `withheld` names it and says until when. If the go.mod of the
-    newest version is unavailable, `readable` is the response for only those versions whose go.mod is available.
+    newest version is unavailable, `readable` is the response that ends at the newest version that has one.
     """
 
     body: bytes
     source: SourceKind
     withheld: str = ""
     readable: bytes | None = None
+    old: OldAnswer | None = None  # set if the command may have missed a newer version
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +136,11 @@ class _Known:
         """Return this with only `versions`. Blocks if they are many."""
         available = versions.intersection(self.available)
         return _Known(versions, latest_of(versions), available, versions.intersection(self.readable), self.denied)
+
+    def up_to_readable(self) -> list[str]:
+        """Return the versions that are not later than the latest readable one. Blocks if they are many."""
+        best = latest_of(self.readable)
+        return [version for version in self.versions if best is not None and latest_of([version, best]) == best]
 
 
 class VersionLists:
@@ -150,7 +170,8 @@ class VersionLists:
         # For each module whose versions were last listed without the upstream, the newest of them.
         self._newest_listed: BoundedDict[str, str] = BoundedDict(MAX_REMEMBERED_LISTS)
         self._remote_lists: ModuleSingleflight[list[str]] = ModuleSingleflight(sources.nursery, StoreError)
-        self._singleflight: ModuleSingleflight[VersionResponse] = ModuleSingleflight(
+        self._abandoned = AbandonedQueries(sources.upstream.reachability, privacy, sources.nursery)
+        self._singleflight: ModuleSingleflight[VersionResponse | None] = ModuleSingleflight(
             sources.nursery, (FetchFailed, StoreError)
         )
 
@@ -284,38 +305,63 @@ class VersionLists:
         known = await self._find_known(path, versions)
         return latest_of(versions.intersection(known.versions))
 
-    async def _get(
-        self, path: str, query_key: str, request: Callable[[], Awaitable[tuple[bytes, Source]]], *, cached_only: bool
-    ) -> VersionResponse:
+    async def _get(self, path: str, query_key: str, request: UpstreamQuery, *, cached_only: bool) -> VersionResponse:
         if cached_only:
             return await self._from_cache(path, query_key, [CachedOnlyMiss()], peer_versions=None)
-        return await self._singleflight.get(
-            path, (path, query_key), partial(self._request_upstream, path, query_key, request)
-        )
+        answer = partial(self._answer, path, query_key, request)
+        is_decisive = _decides_version(query_key)
+        timeout = SILENCE_TIMEOUT if is_decisive else UNRESPONSIVE_TIMEOUT
+        response = await self._singleflight.get(path, (path, query_key, timeout), partial(answer, timeout))
+        if response is None:  # Each client gets an attempt of its own, with the time that `go` would give it.
+            response = await answer(math.inf)
+            assert response is not None
+        if is_decisive or response.old is None:
+            return response
+        if _decides_version(query_key):  # The command's other requests have shown that it is searching for a module.
+            return await self._get(path, query_key, request, cached_only=False)
+        return replace(response, body=response.readable or response.body, old=None)
 
-    async def _request_upstream(
-        self,
-        path: str,
-        query_key: str,
-        request: Callable[[], Awaitable[tuple[bytes, Source]]],
-        timeout: float = UNRESPONSIVE_TIMEOUT,
-    ) -> VersionResponse:
-        """Request a list or query from the upstream and save the response, or fall back to cached data."""
+    async def _answer(
+        self, path: str, query_key: str, request: UpstreamQuery, timeout: float
+    ) -> VersionResponse | None:
+        """Answer from the upstream, or else from the cache. Return None if only a longer wait can help."""
+        cause: SourceError
         try:
-            with fail_fast(timeout):
-                body, source = await request()
-            checked, newest = await _parse(path, query_key, body)
-            response = SavedResponse(checked, source)
+            return await self._from_upstream(path, query_key, request, timeout)
         except MalformedData as error:
-            return await self._fall_back(path, query_key, [Unavailable("upstream", str(error))])
+            cause = Unavailable("upstream", str(error))
         except SourceError as error:
-            try:
-                return await self._fall_back(path, query_key, [error])
-            except FetchFailed:
-                if not isinstance(error, Unresponsive) or timeout == math.inf or await is_redundant_probe(path):
-                    raise
-            # There is no cached answer, and the connection may be even slower, so retry without a timeout.
-            return await self._request_upstream(path, query_key, request, math.inf)
+            cause = error.with_traceback(None)
+        try:
+            response = await self._fall_back(path, query_key, cause)
+        except FetchFailed:
+            if not isinstance(cause, Unresponsive) or timeout == math.inf or await is_redundant_probe(path):
+                raise
+            return None
+        if isinstance(cause, Unresponsive) and cause.host and timeout >= SILENCE_TIMEOUT:
+            repeat = partial(self._from_upstream, path, query_key, request, SILENCE_TIMEOUT)
+            self._abandoned.finish(path, query_key, cause.host, repeat)
+        old = await trio.to_thread.run_sync(self._describe_old, path, query_key, response.body, cause)
+        return replace(response, old=old)
+
+    def _describe_old(self, path: str, query_key: str, body: bytes, cause: SourceError) -> OldAnswer | None:
+        """Return None for an empty list, after which `go` requests `@latest`. Blocks."""
+        if query_key == _LIST:
+            version = latest_of(line.partition(" ")[0] for line in body.decode().splitlines())
+        else:
+            version = parse_info(body).version
+        if version is None:
+            return None
+        return OldAnswer(cause, version, sort_versions([version, *self._collect_known(path, None).available])[-1])
+
+    async def _from_upstream(
+        self, path: str, query_key: str, request: UpstreamQuery, timeout: float
+    ) -> VersionResponse:
+        """Request a list or query and save the response. Raises SourceError, MalformedData and FetchFailed."""
+        with fail_fast(timeout):
+            body, source = await request()
+        checked, newest = await _parse(path, query_key, body)
+        response = SavedResponse(checked, source)
         self._newest_listed.pop(path, None)
         allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, checked))
         if allowed is not checked:
@@ -346,29 +392,24 @@ class VersionLists:
             log.warning("failed to read a cached version query", of=_name(path, query_key), error=str(error))
             return None
 
-    async def _fall_back(self, path: str, query_key: str, tried: list[SourceError]) -> VersionResponse:
-        """Answer after the upstream has failed. Raises FetchFailed.
+    async def _fall_back(self, path: str, query_key: str, cause: SourceError) -> VersionResponse:
+        """Answer after the upstream has failed, from the versions that this node and its neighbors have cached.
 
-        Uses the upstream's last response if the failure is temporary and the upstream still counts as online.
-        Otherwise uses the versions that this node and its neighbors have cached.
+        If there are none, and only this request has failed, use the upstream's last response. Raises FetchFailed.
         """
-        saved = self._load(path, query_key)
-        is_transient = isinstance(tried[-1], Unavailable) and not self._upstream.state.is_down
-        if saved is not None and is_transient:
-            if isinstance(tried[-1], Unreachable):  # A Git host may be down for hours while teammates publish.
-                with suppress(FetchFailed):
-                    remote = await self._remote_versions(path, self._wanted(path, query_key))
-                    return await self._from_cache(path, query_key, tried, peer_versions=remote)
-            allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
-            return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
+        tried = [cause]
+        is_outage = isinstance(cause, Unavailable)
         try:
-            is_outage = isinstance(tried[-1], Unavailable)
             peer_versions = await self._remote_versions(path, self._wanted(path, query_key), is_outage=is_outage)
             response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
-            self._failures.add(failure)
-            raise
-        if isinstance(tried[-1], Refused):  # The client cannot tell that an expired token hides newer versions.
+            is_isolated = is_outage and not isinstance(cause, Unresponsive) and not self._upstream.state.is_down
+            if not is_isolated or (saved := self._load(path, query_key)) is None:
+                self._failures.add(failure)
+                raise
+            allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
+            return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
+        if isinstance(cause, Refused):  # The client cannot tell that an expired token hides newer versions.
             self._failures.count(FetchFailed(_name(path, query_key), FailureVerdict.REFUSED, tried))
         return response
 
@@ -522,7 +563,7 @@ class VersionLists:
             self._newest_listed[path] = known.newest
         describe = self._format_list if query_key == _LIST else partial(self._latest_info, path)
         is_unreadable = bool(known.readable) and known.newest not in known.readable
-        readable = await describe(known.readable) if is_unreadable else None
+        readable = await describe(await trio.to_thread.run_sync(known.up_to_readable)) if is_unreadable else None
         return VersionResponse(await describe(known.versions), SourceKind.STORE, readable=readable)
 
     @staticmethod
@@ -592,6 +633,11 @@ class VersionLists:
             raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
         body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved.body
         return VersionResponse(body, SourceKind.STORE)
+
+
+def _decides_version(query_key: str) -> bool:
+    """Return whether an old answer to this request could change which version the calling task's command gets."""
+    return needs_newest() if query_key in (_LIST, _LATEST) else may_move(_strip_prefix(query_key))
 
 
 def _add_tags(body: bytes, versions: list[str]) -> bytes:

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
-from p2pmods.base.concurrency.request_context import is_command_offline
+from p2pmods.base.concurrency.request_context import current_context, is_command_offline
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.sources.bucket.client import BUCKET, NoPermission, TooLarge
@@ -55,6 +56,7 @@ class BucketReader:
         self._limits = bucket.limits
         self._nursery = nursery
         self._is_unreachable = False  # whether a last-resort read or a probe has timed out
+        self._retried_at = -math.inf  # the start of the latest last-resort read that failed
         self._is_confirming = False
         self._probes = 0  # probes since the bucket was last stable
         self._recovered_at = -math.inf
@@ -160,10 +162,13 @@ class BucketReader:
         if is_command_offline():
             raise Unavailable(BUCKET, "skipped because this command is in offline mode")
         started = trio.current_time()
-        if self.problem is not None and (self._is_unreachable or not is_last_resort):
+        is_patient = is_last_resort and not self._is_unreachable
+        # The outage may have ended, so each command that has no other source gets a short attempt.
+        is_retry = is_last_resort and has_waiting_client() and self._retried_at < current_context().started_at
+        if self.problem is not None and not (is_patient or is_retry):
             raise Unavailable(BUCKET, self.problem.reason, advice=self.problem.advice)
         try:
-            yield self._limits.read_timeout if is_last_resort else self._limits.fail_fast_timeout
+            yield self._limits.read_timeout if is_patient else self._limits.fail_fast_timeout
         except (NotFound, TooLarge):
             raise
         except NoPermission as error:
@@ -174,6 +179,8 @@ class BucketReader:
                 self._nursery.start_soon(self._confirm_denial, error)
             raise
         except SourceError as error:
+            if is_last_resort:
+                self._retried_at = started
             self._failed(error, started if is_last_resort else math.inf)
             raise
 

@@ -73,6 +73,13 @@ class Unreachable(UpstreamUnavailable):
 class Unresponsive(Unreachable):
     """The host has not responded so far. Try other sources, and if they fail, retry without `fail_fast`."""
 
+    host = ""  # the key of its circuit breaker, if that is known
+
+    def at(self, host: str) -> Unresponsive:
+        """Set `host`, and return this error."""
+        self.host = host
+        return self
+
 
 class CaptivePortal(Unreachable):
     """The response was a web page instead of the file, probably the login page of a captive portal."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context, is_fail_fast
+from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_fail_fast
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import FileKey, escape_path, escape_version, unescape_path
@@ -27,6 +27,7 @@ from p2pmods.sources.upstream.blocked_versions import Availability, PolicyClient
 from p2pmods.sources.upstream.errors import (
     MalwareRefusal,
     StepFailures,
+    Unreachable,
     Unresponsive,
     UpstreamFailed,
     UpstreamNotFound,
@@ -35,6 +36,7 @@ from p2pmods.sources.upstream.errors import (
 )
 from p2pmods.sources.upstream.file_url import fetch_from_directory
 from p2pmods.sources.upstream.limits import RESOURCE_KINDS, ResourceKind
+from p2pmods.sources.upstream.net.circuit_breaker import SILENCE_TIMEOUT, needs_answer
 from p2pmods.sources.upstream.prefix_search import LIST, current_probe
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_env_for
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
@@ -130,7 +132,7 @@ class Upstream:
         self._privacy = privacy
         self._client = client
         self._vcs = vcs
-        self._reachability = reachability
+        self.reachability = reachability
         self._clock = clock
         self._degraded_until = -math.inf
         # The trio time at which each recent download ended, or infinity while it is in progress.
@@ -151,8 +153,8 @@ class Upstream:
         return _Clients(
             steps,
             PolicyClient(self._client, steps),
-            SumdbAccess(steps, self._get, self._reachability),
-            SumdbAccess(steps, partial(self._get, anonymous=True), self._reachability),
+            SumdbAccess(steps, self._get, self.reachability),
+            SumdbAccess(steps, partial(self._get, anonymous=True), self.reachability),
         )
 
     def _clients_for(self, steps: tuple[ProxyStep, ...]) -> _Clients:
@@ -267,15 +269,15 @@ class Upstream:
 
     def on_suspicion(self, callback: Callable[[], None]) -> None:
         """Set the function to call when the outage of a proxy or a Git host seems to begin."""
-        self._reachability.on_suspicion = callback
+        self.reachability.on_suspicion = callback
 
     def on_offline(self, callback: Callable[[], None]) -> None:
         """Set the function to call when no upstream host responds anymore."""
-        self._reachability.on_offline = callback
+        self.reachability.on_offline = callback
 
     def on_online(self, callback: Callable[[], None]) -> None:
         """Set the function to call when an upstream host responds again after the node was offline."""
-        self._reachability.on_online = callback
+        self.reachability.on_online = callback
 
     def network_changed(self) -> None:
         """Reset the connections and circuit breakers; see `ProxyClient.network_changed`."""
@@ -284,7 +286,7 @@ class Upstream:
     @property
     def is_forced_offline(self) -> bool:
         """Whether the node, or the command that the calling task serves, is in offline mode."""
-        return self._reachability.is_forced_offline
+        return self.reachability.is_forced_offline
 
     @property
     def state(self) -> UpstreamState:
@@ -295,12 +297,12 @@ class Upstream:
             return UpstreamState.OFF
         if self.is_forced_offline:
             return UpstreamState.OFFLINE_MODE
-        if self._reachability.is_network_down or self._ends_at_dead_proxy(steps):
+        if self.reachability.is_network_down or self._ends_at_dead_proxy(steps):
             return UpstreamState.UNREACHABLE
         if now < self._degraded_until:
             return UpstreamState.DEGRADED
         last_success = self._client.last_success
-        if last_success is None or self._reachability.is_captive(now=now):
+        if last_success is None or self.reachability.is_captive(now=now):
             return UpstreamState.UNKNOWN
         return UpstreamState.UP if 0 <= self._clock() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
 
@@ -312,7 +314,7 @@ class Upstream:
         """Return a snapshot for the status report, the metrics and the dashboard."""
         return UpstreamStatistics(
             self.state.label,
-            self._reachability.is_captive(now=trio.current_time()),
+            self.reachability.is_captive(now=trio.current_time()),
             tuple(step.redacted for step in self.steps),
             self._client.last_success,
             self._client.statistics(),
@@ -321,7 +323,7 @@ class Upstream:
                 for key, ended in self._finished_at.items()
                 if trio.current_time() < ended + self._client.limits.recent_file_duration
             ),
-            not self._reachability.is_untried,
+            not self.reachability.is_untried,
         )
 
     def _ends_at_dead_proxy(self, steps: tuple[ProxyStep, ...]) -> bool:
@@ -366,13 +368,43 @@ class Upstream:
         from_proxy: Callable[[ProxyStep], Awaitable[T]],
         from_vcs: Callable[[VersionControl], Awaitable[T]],
     ) -> tuple[T, Source]:
-        """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy."""
+        """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy.
+
+        A silent proxy before a pipe would delay every request, so it is skipped unless no later entry can help.
+        """
         if self.is_forced_offline:
-            raise UpstreamUnavailable("upstream", self._reachability.offline_reason)
-        failures = StepFailures()
+            raise UpstreamUnavailable("upstream", self.reachability.offline_reason)
         if not route.uses_proxies:
             return await self._from_vcs(from_vcs)
-        for step in route.upstream:
+        skipped: list[Unresponsive] = []
+
+        async def skip_if_silent(step: ProxyStep) -> T:
+            if not (self._has_fallback(step) and needs_answer()):
+                return await from_proxy(step)
+            try:
+                with fail_fast(SILENCE_TIMEOUT):
+                    return await from_proxy(step)
+            except Unresponsive as error:
+                skipped.append(error)
+                raise Unreachable(error.source, error.reason) from error
+
+        try:
+            return await self._walk(route.upstream, skip_if_silent, from_vcs)
+        except UpstreamFailed as error:
+            if not skipped or isinstance(error, MalwareRefusal):
+                raise
+        if is_fail_fast():
+            raise skipped[0]
+        return await self._walk(route.upstream, from_proxy, from_vcs)
+
+    async def _walk(
+        self,
+        steps: tuple[ProxyStep, ...],
+        from_proxy: Callable[[ProxyStep], Awaitable[T]],
+        from_vcs: Callable[[VersionControl], Awaitable[T]],
+    ) -> tuple[T, Source]:
+        failures = StepFailures()
+        for step in steps:
             try:
                 if step.kind == "direct":
                     return await self._from_vcs(from_vcs)

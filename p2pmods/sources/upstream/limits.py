@@ -13,6 +13,7 @@ from p2pmods.go.gomod.version_list import MAX_LIST
 MAX_ZIP: Final = 500 << 20  # x/mod/zip.MaxZipFile
 MAX_MOD: Final = 16 << 20  # x/mod/zip.MaxGoMod
 MAX_SUMDB: Final = 2 << 20  # a data tile has 256 records of a few hundred bytes each; a hash tile has 8 KiB
+CLIENT_TIMEOUT_FACTOR: Final = 3  # The `go` command allows 30 s for a connection (net/http.DefaultTransport).
 
 
 class ResourceKind(Enum):
@@ -40,7 +41,8 @@ RESOURCE_KINDS: Final = {
 class UpstreamLimits:
     """The limits for upstream requests. Times are in seconds, and rates in bytes per second."""
 
-    # The timeout for each step of connecting: DNS, TCP and TLS. Go allows 10 s, and 30 s for TCP.
+    # The timeout for each step of connecting: DNS, TCP and TLS. A waiting client gets CLIENT_TIMEOUT_FACTOR times
+    # as long.
     connect_timeout: float = 10.0
     # The time without a reply after which a host counts as unresponsive and other sources are tried. TCP and many
     # resolvers have tried twice by then.

@@ -73,8 +73,8 @@ class PrefixSearch:
 
     `targets` are the `PATH[@QUERY]` arguments that the command resolves by prefix search, or None if the client is
     not an identified command. `has_fallback` is true if the command's GOPROXY has other entries besides this node.
-    `is_listed` reports whether its go.sum lists a module path, at the given version unless that is None. `is_tool`
-    is true for `go run` and `go install`.
+    `is_listed` reports whether its go.sum lists a module path, at the given version unless that is None.
+    `upgrades_all` is true for `go get -u`.
     """
 
     def __init__(
@@ -82,13 +82,15 @@ class PrefixSearch:
         targets: Iterable[str] | None = None,
         *,
         has_fallback: bool = False,
-        is_tool: bool = False,
+        upgrades_all: bool = False,
         is_listed: Callable[[str, str | None], bool] = lambda _path, _version: False,
     ) -> None:
         self.is_identified = targets is not None
         self.targets = set(map(_parse_target, targets or ()))
         self.has_fallback = has_fallback
-        self._is_tool = is_tool
+        endpoints = {endpoint for _, endpoint in self.targets}
+        # Such a command reads version lists only to report retracted and deprecated modules.
+        self.has_fixed_versions = bool(endpoints) and LIST not in endpoints and not upgrades_all
         self._is_listed = is_listed
         self.requested: BoundedDict[tuple[str, str], float] = BoundedDict(MAX_TRACKED_REQUESTS)
         self.results: BoundedDict[tuple[ProxyStep, str, str], _ProbeResult] = BoundedDict(MAX_TRACKED_REQUESTS)
@@ -107,11 +109,6 @@ class PrefixSearch:
     def is_dependency(self, path: str, version: str | None) -> bool:
         """Report whether the command is known to need this module, so that every upstream must be tried."""
         return (path, version) in self._modules or self._is_listed(path, version)
-
-    def runs_exact_version(self, path: str) -> bool:
-        """Report whether the command runs or installs a tool in this module, at a version that no list decides."""
-        endpoints = [endpoint for target, endpoint in self.targets if f"{target}/".startswith(f"{path}/")]
-        return self._is_tool and bool(endpoints) and LIST not in endpoints
 
     @contextmanager
     def probing(
@@ -150,6 +147,12 @@ async def is_redundant_probe(path: str, *, only_if_nested: bool = False) -> bool
     """
     probe = _current.get()
     return probe is not None and probe.path == path and await probe.is_redundant(only_if_nested=only_if_nested)
+
+
+def needs_newest() -> bool:
+    """Return whether the calling task's command may choose a version from the list that it has requested."""
+    probe = _current.get()
+    return probe is None or probe.needs_newest()
 
 
 class PrefixProbe:
@@ -222,6 +225,12 @@ class PrefixProbe:
                 nursery.cancel_scope.cancel()
         assert error is not None
         raise error
+
+    def needs_newest(self) -> bool:
+        """See `needs_newest`. Even a command with fixed versions searches for an import that no go.mod provides."""
+        if not self._search.has_fixed_versions:
+            return True
+        return not self._search.is_dependency(self.path, None) and bool(self._import_paths())
 
     async def is_redundant(self, *, only_if_nested: bool) -> bool:
         """See `is_redundant_probe`."""

@@ -184,7 +184,9 @@ async def test_branch_may_be_named_list_or_latest(world: World, branch: str) -> 
     async with world.node(offline=True) as node:
         assert (await node.get(LIST)).text == "v1.0.0\nv1.1.0\n"
         assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
-        assert (await node.get(query)).json()["Version"] == "v1.0.0"
+        assert "downgrade from v1.1.0" in (await node.get(query)).text, "this client's go.mod is unknown"
+        token = (await node.control("POST", "sessions", {}))["token"]
+        assert (await node.get(f"/{token}{query}")).json()["Version"] == "v1.0.0"
         never = await node.get(query.replace("widget", "other"))
         assert never.text.startswith(f"p2pmods: example.org/acme/other@{branch.removeprefix('@')}: ")
 

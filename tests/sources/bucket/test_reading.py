@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from functools import partial
 from urllib.parse import quote
 
@@ -12,6 +13,7 @@ from structlog.testing import capture_logs
 from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.errors import Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.go.sumdb.tiles import chain, right_edge
@@ -265,6 +267,18 @@ async def test_the_bucket_is_used_again_after_an_outage(world, s3):
         assert not await is_bucket_used()
         s3.clear_faults()
         await wait_until(is_bucket_used)
+
+
+@pytest.mark.limits(bucket=BucketLimits(retries=0, probe_interval=Backoff(600), fail_fast_timeout=20))
+async def test_a_bucket_that_timed_out_earlier_is_tried_if_no_other_source_has_the_file(world, s3, monkeypatch):
+    async def probe_times_out(reader):
+        reader._failed(Unavailable("bucket", "timed out"), -math.inf)
+
+    monkeypatch.setattr(BucketReader, "probe", probe_times_out)
+    fill_fake(s3, world)
+    async with world.node(bucket="s3://modules", offline=True) as client:
+        assert (await client.status())["bucket"]["problem"]
+        assert (await client.get(ZIP)).content == world.zips[WIDGET]
 
 
 async def test_credentials_that_cannot_list_still_read_what_exists(world, s3):

@@ -7,12 +7,15 @@ build either. So a host is in one of three states:
 - Healthy: requests go to the host.
 - Unresponsive: a connection attempt has had no reply for a moment. Requests under `fail_fast`, which have other
   sources, fail at once. The others wait for the attempt in progress, because the connection may only be slow.
-- Unreachable: that attempt has failed. All requests to the host fail at once for RETRY_HOLDOFF seconds, and each
-  failed background probe restarts that period.
+- Unreachable: that attempt has failed. Requests to the host fail at once for RETRY_HOLDOFF seconds, and each failed
+  background probe restarts that period.
 
-Any response ends the outage. The node as a whole is offline when a host is in an outage and no other host has
+This memory may send a request to another source, but it must not change the result of a command. A request that
+`needs_answer` therefore always gets an attempt, unless an equally patient one has timed out during the same command.
+
+Any response ends the outage. The network counts as down when a host is in an outage and no other host has
 responded recently. The routes to Git hosts have breakers too, under keys that start with ROUTE_PREFIX. They do not
-affect whether the node is offline, because a Git host may be on the LAN or behind a VPN.
+count toward that, because a Git host may be on the LAN or behind a VPN.
 
 This module does no I/O. `now` may come from any monotonic clock.
 """
@@ -21,10 +24,11 @@ from __future__ import annotations
 
 import math
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.concurrency.request_context import fail_fast_timeout, is_command_offline
+from p2pmods.base.concurrency.request_context import current_context, fail_fast_timeout, is_command_offline
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -41,6 +45,20 @@ RETRIAL_TIMEOUT: Final = 0.3
 # Seconds that it gets for a host that has not responded since another host's outage began, and may have failed too.
 SHARED_OUTAGE_TIMEOUT: Final = 0.5
 ROUTE_PREFIX: Final = "route "
+# Seconds for which a host must have been silent before a command that asks for the newest version gets an old answer.
+SILENCE_TIMEOUT: Final = 10.0
+MAX_SILENCE_TIMEOUT: Final = 30.0  # for a host that is known to be slower
+DELAY_MARGIN: Final = 1.25  # the factor by which such a host may be slower than the last time
+MAX_USUAL_STEP: Final = 3.0  # seconds; a route that took longer was probably waiting for a gap in the network to end
+
+
+def needs_answer() -> bool:
+    """Return whether a client is waiting for the calling task, and no other source is as good as the host.
+
+    Such a request either has no other source, or only an old answer. In the second case it runs under
+    `fail_fast(SILENCE_TIMEOUT)`.
+    """
+    return fail_fast_timeout() >= SILENCE_TIMEOUT and has_waiting_client()
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +67,22 @@ class Outage:
 
     `since` is the start of the first attempt that got no reply, and `last_attempt_at` the start of the latest one.
 
-    If `blocked_until` is set, the host is unreachable, and all requests fail until then. If it is None, the host is
+    If `blocked_until` is set, the host is unreachable, and requests fail until then. If it is None, the host is
     unresponsive, and the latest attempt is still in progress. `waited` is then the longest timeout in seconds that
     has already expired without a reply, so a request whose fail-fast timeout is no longer than that fails at once.
+
+    Attempts went without any reply, not even a refusal, from `silent_since` to `silent_until`. For requests that
+    needed an answer, `timed_out` maps each fail-fast timeout to the start of the latest attempt that used it up.
     """
 
     since: float
     last_attempt_at: float
     blocked_until: float | None = None
     waited: float = 0.0
+    silent_since: float = -math.inf
+    silent_until: float = -math.inf
+    refused_at: float = -math.inf
+    timed_out: dict[float, float] = field(default_factory=dict)
 
 
 class HostReachability:
@@ -71,6 +96,7 @@ class HostReachability:
         self._connecting_since: dict[str, list[float]] = {}  # start times of the connection attempts in progress
         self._slowest_step = 0.0  # the longest time in seconds that a step of connecting has taken on this network
         self._last_step: dict[str, float] = {}  # the time in seconds that each host last took to accept a connection
+        self._expected_delay: dict[str, float] = {}  # see `expect_delay`
         self._portal_seen_at = -math.inf
         self._last_request_at: dict[str, float] = {}
         self._last_probe_at: dict[str, float] = {}
@@ -119,7 +145,7 @@ class HostReachability:
             and outage is not None
             and (outage.blocked_until is not None or now >= outage.last_attempt_at + TRIAL_TIMEOUT)
         ):
-            self._outages[host] = Outage(outage.since, now)
+            self._outages[host] = replace(outage, last_attempt_at=now, blocked_until=None, waited=0.0)
         return delay
 
     def retry_delay(self, host: str, *, now: float) -> float:
@@ -132,6 +158,9 @@ class HostReachability:
         outage = self._outages.get(host)
         if outage is None:
             return 0.0
+        if needs_answer():
+            starts = [start for timeout, start in outage.timed_out.items() if timeout >= fail_fast_timeout()]
+            return RETRY_HOLDOFF if max(starts, default=-math.inf) >= current_context().started_at else 0.0
         if outage.blocked_until is not None:
             return max(outage.blocked_until - now, 0.0)
         return max(outage.last_attempt_at + TRIAL_TIMEOUT - now, 0.0) if fail_fast_timeout() <= outage.waited else 0.0
@@ -177,6 +206,34 @@ class HostReachability:
             return max(self.unresponsive_timeout(SHARED_OUTAGE_TIMEOUT), usual)
         return math.inf
 
+    def silence_timeout(self, host: str) -> float:
+        """Return the seconds without a reply after which an old answer may replace that of `host`."""
+        return min(max(SILENCE_TIMEOUT, DELAY_MARGIN * self._expected_delay.get(host, 0.0)), MAX_SILENCE_TIMEOUT)
+
+    def expect_delay(self, host: str, seconds: float) -> None:
+        """Record that `host` can take this long to answer a query."""
+        self._expected_delay[host] = seconds
+
+    def is_silent(self, host: str, *, now: float) -> bool:
+        """Return whether `host` has had its `silence_timeout` in this outage, and was still silent recently."""
+        outage = self._outages.get(host)
+        if outage is None or now - outage.silent_until > PROBE_DURATION:
+            return False
+        return outage.silent_until >= outage.silent_since + self.silence_timeout(host)
+
+    def record_silence(self, host: str, *, started: float, now: float) -> None:
+        """Record that `host`, if it is in an outage, has not replied to an attempt that began at `started`."""
+        outage = self._outages.get(host)
+        if outage is not None and started >= max(outage.refused_at, self._last_contact_at.get(host, -math.inf)):
+            is_continued = started - outage.silent_until <= PROBE_DURATION
+            since = min(started, outage.silent_since) if is_continued else started
+            self._outages[host] = replace(outage, silent_since=since, silent_until=now)
+
+    def end_silence(self, host: str, *, now: float) -> None:
+        """Record that `host` has refused a connection. Its outage continues."""
+        if host in self._outages:
+            self._outages[host] = replace(self._outages[host], silent_until=-math.inf, refused_at=now)
+
     def mark_unresponsive(self, host: str, *, started: float, waited: float = 0.0) -> None:
         """Record that the connection attempt that began at `started` has had no reply yet.
 
@@ -187,6 +244,8 @@ class HostReachability:
             self._outages[host] = replace(outage, waited=max(outage.waited, waited))
         elif self._last_response_at.get(host, -math.inf) <= started:
             self._set_outage(host, Outage(started, started, waited=waited))
+        if waited and needs_answer() and host in self._outages:
+            self._outages[host].timed_out[fail_fast_timeout()] = started
 
     def connected(self, host: str, *, elapsed: float, now: float) -> None:
         """Record that `host` accepted a connection after `elapsed` seconds. It may still fail to answer requests."""
@@ -200,7 +259,8 @@ class HostReachability:
 
     def route_passed(self, route: str, *, elapsed: float) -> None:
         """Record how long a route took to connect. A slow tunnel says nothing about the rest of the network."""
-        self._last_step[route] = elapsed
+        if elapsed <= MAX_USUAL_STEP:
+            self._last_step[route] = elapsed
 
     def failed(self, host: str, *, started: float, now: float) -> None:
         """Record that a request that began at `started` could not reach `host`. Concurrent failures count as one."""
@@ -208,8 +268,8 @@ class HostReachability:
             return  # another request succeeded after this one began
         outage = self._outages.get(host)
         if outage is None or outage.blocked_until is None or started >= outage.last_attempt_at:
-            since = started if outage is None else outage.since
-            self._set_outage(host, Outage(since, started, now + RETRY_HOLDOFF))
+            outage = outage or Outage(started, started)
+            self._set_outage(host, replace(outage, last_attempt_at=started, blocked_until=now + RETRY_HOLDOFF))
 
     def _set_outage(self, host: str, outage: Outage) -> None:
         was_down = self.is_network_down
@@ -264,6 +324,7 @@ class HostReachability:
         self._portal_seen_at = -math.inf
         self._slowest_step = 0.0
         self._last_step.clear()
+        self._expected_delay.clear()
         self._outages.clear()
 
 

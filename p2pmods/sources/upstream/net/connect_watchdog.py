@@ -10,6 +10,8 @@ import trio
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.request_context import fail_fast_timeout, is_fail_fast
+from p2pmods.sources.upstream.limits import CLIENT_TIMEOUT_FACTOR
+from p2pmods.sources.upstream.net.circuit_breaker import needs_answer
 from p2pmods.sources.upstream.net.streams import ConnectFailed
 
 if TYPE_CHECKING:
@@ -39,6 +41,9 @@ class ConnectWatchdog:
     `connect_timeout` seconds after the last reply. Attempts that start later time out together with the first one,
     but each gets at least MIN_TIMEOUT_FRACTION of the timeout. During an outage, an attempt under `fail_fast` gets
     less time; see `HostReachability.max_fail_fast_wait`.
+
+    An attempt that `needs_answer` has a timeout of its own. Without `fail_fast`, it waits as long as `go` would.
+    With it, it waits until the host has been silent for its `silence_timeout`.
     """
 
     def __init__(
@@ -76,11 +81,26 @@ class ConnectWatchdog:
             await self._wait_for_timeout(first_timeout * SUSPICION_FRACTION)
             reachability.on_suspicion()
         await self._wait_for_timeout(first_timeout)
-        reachability.mark_unresponsive(self._host, started=self._last_reply_at or self._started_at)
+        self._report()
         timeout = min(fail_fast_timeout(), self._connect_timeout)
         await self._wait_for_timeout(min(timeout, limit))
-        reachability.mark_unresponsive(self._host, started=self._last_reply_at or self._started_at, waited=timeout)
+        if needs_answer():  # A client may have begun to wait since the attempt started.
+            await self._wait_for_timeout(self._client_timeout())
+        self._report(waited=timeout)
         raise ConnectTimeout("connection timed out")
+
+    def _client_timeout(self) -> float:
+        longest = self._connect_timeout * CLIENT_TIMEOUT_FACTOR
+        if not is_fail_fast():
+            return longest
+        if self._reachability.is_silent(self._host, now=trio.current_time()):
+            return 0.0
+        return min(self._reachability.silence_timeout(self._host), longest)
+
+    def _report(self, *, waited: float = 0.0) -> None:
+        started = self._last_reply_at or self._started_at
+        self._reachability.mark_unresponsive(self._host, started=started, waited=waited)
+        self._reachability.record_silence(self._host, started=started, now=trio.current_time())
 
     async def _wait_for_timeout(self, seconds: float) -> None:
         while (remaining := self._deadline(seconds) - trio.current_time()) > 0:
@@ -91,5 +111,7 @@ class ConnectWatchdog:
     def _deadline(self, seconds: float) -> float:
         if self._last_reply_at is not None:
             return self._last_reply_at + seconds
+        if needs_answer():
+            return self._started_at + seconds
         first_started = self._reachability.waiting_since(self._host, now=self._started_at)
         return max(first_started, self._started_at - seconds * (1 - MIN_TIMEOUT_FRACTION)) + seconds

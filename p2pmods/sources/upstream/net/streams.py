@@ -204,6 +204,11 @@ def certificate_code(error: BaseException) -> str:
     return Code.CERTIFICATE_DATES if is_untimely else Code.CERTIFICATE_UNTRUSTED
 
 
+def is_refusal(error: BaseException) -> bool:
+    """Return whether `error` was caused by a host that refused the connection, and so has replied."""
+    return isinstance(_root_cause(error), ConnectionRefusedError)
+
+
 def root_cause_message(error: BaseException) -> str:
     """Return the message of the operating system or OpenSSL error that is the root cause of `error`."""
     error = _root_cause(error)

@@ -43,7 +43,7 @@ from p2pmods.sources.upstream.errors import (
 )
 from p2pmods.sources.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
-from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, root_cause_message
+from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, is_refusal, root_cause_message
 from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
     AnonymityRules,
     carries_credentials,
@@ -479,6 +479,8 @@ class ProxyClient:
         except ConnectTimeout as error:
             raise unresponsive_error(request.url, error) from error
         except ConnectFailed as error:
+            if is_refusal(error):
+                self.reachability.end_silence(request.url.authority, now=trio.current_time())
             raise Retryable(
                 Unreachable(request.url.name, _describe(error)), max_attempts=_PERSISTENT_FAILURE_ATTEMPTS
             ) from error
@@ -674,7 +676,7 @@ class ProxyClient:
 
 def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:
     if retry_delay:
-        raise Unresponsive(url.name, f"unreachable (next attempt in {retry_delay:.0f} s)")
+        raise Unresponsive(url.name, f"unreachable (next attempt in {retry_delay:.0f} s)").at(url.authority)
 
 
 async def _await_or_unresponsive(url: RequestUrl, work: Awaitable[T]) -> T:

@@ -124,6 +124,7 @@ class HostChecker:
         key = ROUTE_PREFIX + route.name
         attempts = [Attempt(passed.wait, self._test_delay(key)), Attempt(partial(self._test_route, route))]
         started = trio.current_time()
+        self._silent_routes[key] = route  # A probe starts as soon as it is late, and outlasts this wait.
         try:
             if not self._reachability.begin_attempt(key, now=started):
                 with suppress(ConnectTimeout):
@@ -134,7 +135,9 @@ class HostChecker:
         finally:
             if self._reachability.is_in_outage(key):  # The program may have ended first, so let a probe decide.
                 self._silent_routes[key] = route
-        raise Unresponsive("version control", f"{printable(route.name)} does not respond")
+            else:
+                self._silent_routes.pop(key, None)
+        raise Unresponsive("version control", f"{printable(route.name)} does not respond").at(key)
 
     def _test_delay(self, host: str) -> float:
         """Return the seconds before a fail-fast caller opens a test connection. An outage leaves no time to wait."""
@@ -163,8 +166,11 @@ class HostChecker:
         if (route := self._silent_routes.get(authority)) is not None:
             if route.may_prompt:
                 del self._silent_routes[authority]
-            with suppress(ConnectTimeout):
+            try:
                 await self._test_route(route)
+            except ConnectTimeout:
+                self._reachability.record_silence(authority, started=started, now=trio.current_time())
+            else:
                 self._route_responded(authority)
             return
         if authority not in self._external_hosts:  # The route has just responded.
@@ -197,4 +203,4 @@ class HostChecker:
 
 def unresponsive_error(url: RequestUrl, error: ConnectTimeout) -> Unresponsive:
     """Convert a ConnectTimeout into the corresponding upstream error."""
-    return Unresponsive(url.name, printable(root_cause_message(error)))
+    return Unresponsive(url.name, printable(root_cause_message(error))).at(url.authority)

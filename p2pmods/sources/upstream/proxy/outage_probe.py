@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.concurrency.supervision import open_tasks
-from p2pmods.sources.upstream.net.circuit_breaker import PROBE_DURATION
+from p2pmods.base.concurrency.waiting_clients import as_waiting_client
+from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, PROBE_DURATION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,7 +20,8 @@ if TYPE_CHECKING:
 class OutageProbe:
     """The background task that detects the end of an outage.
 
-    It probes one host per round, and only hosts that have had recent requests.
+    It probes one host per round, and only hosts that have had recent requests. One probe of each host at a time
+    waits as long as `go` would, because the host may only be very slow.
     """
 
     def __init__(self, client: ProxyClient, random_fraction: Callable[[], float] = random.random) -> None:
@@ -27,6 +29,7 @@ class OutageProbe:
         self._random = random_fraction
         self._requested_at = trio.current_time()
         self._requested = trio.lowlevel.ParkingLot()
+        self._awaited: set[str] = set()  # the hosts that have such a probe
         client.reachability.on_request = self._on_request
 
     def _on_request(self) -> None:
@@ -49,8 +52,16 @@ class OutageProbe:
                 host = self._client.reachability.next_to_probe(self._client.authorities, now=now)
                 if host is not None:
                     # Do not wait for the response, because this probe's packets may have been lost in the outage.
-                    nursery.start_soon(self._probe, host)
+                    nursery.start_soon(self._probe if host in self._awaited else self._probe_patiently, host)
 
     async def _probe(self, host: str) -> None:
         with trio.move_on_after(self._client.limits.probe_timeout):
             await self._client.probe(host)
+
+    async def _probe_patiently(self, host: str) -> None:
+        self._awaited.add(host)
+        try:
+            with as_waiting_client(), trio.move_on_after(MAX_SILENCE_TIMEOUT):
+                await self._client.probe(host)
+        finally:
+            self._awaited.discard(host)

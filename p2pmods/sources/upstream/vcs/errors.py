@@ -205,8 +205,9 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     kind = _error_class(text)
     if advice and _NO_LOGIN.search(text):
         kind = UpstreamNotFound  # Hosts ask an anonymous client to log in to any repository that does not exist.
-    # No other path on an unreachable host would work either, and `go` must not take an outage for a missing module.
-    is_skippable = kind is not Unreachable and _SKIPPABLE.search(text) is not None
+    # `go` must not take an outage for a missing version. But it does skip a path whose host it cannot ask for the
+    # repository, so that `go list -m -u all` works without that host.
+    is_skippable = (_GO_GET_FAILURE if kind is Unreachable else _SKIPPABLE).search(text) is not None
     return kind(SOURCE, message, advice=advice, is_skippable=is_skippable)
 
 

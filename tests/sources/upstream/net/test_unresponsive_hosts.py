@@ -52,8 +52,8 @@ async def test_fail_fast_request_to_an_unresponsive_host_fails_at_once() -> None
 
 
 @on_linux
-async def test_requests_without_a_fallback_share_one_timeout() -> None:
-    with unresponsive_listener() as host, open_client(replace(LIMITS, connect_timeout=0.5)) as client:
+async def test_requests_of_one_command_without_a_fallback_share_one_timeout() -> None:
+    with unresponsive_listener() as host, open_client(replace(LIMITS, connect_timeout=0.2)) as client:
         started = trio.current_time()
         async with trio.open_nursery() as nursery:
             for _ in range(20):
@@ -65,7 +65,7 @@ async def test_requests_without_a_fallback_share_one_timeout() -> None:
 
 
 async def _fail(client: ProxyClient, url: str) -> None:
-    with client_waits(), pytest.raises(Unavailable):
+    with client_waits(started_at=0), pytest.raises(Unavailable):
         await client.get(url, MODULE, ResourceKind.MOD)
 
 

@@ -73,7 +73,8 @@ async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> No
     await run_probes(stub, 100, fraction=0.8)
     pauses = [round(after - before, 3) for before, after in zip(stub.probe_times, stub.probe_times[1:], strict=False)]
     assert set(pauses) == {INTERVAL * 1.2}
-    assert stub.cancel_times[0] - stub.probe_times[0] == pytest.approx(LIMITS.probe_timeout)
+    assert stub.cancel_times[0] - stub.probe_times[1] == pytest.approx(LIMITS.probe_timeout)
+    assert pytest.approx(stub.probe_times[0] + 30) in stub.cancel_times, "the first one waits as long as `go` would"
 
 
 async def test_probing_resumes_with_the_first_request_after_a_long_pause(autojump_clock: MockClock) -> None:

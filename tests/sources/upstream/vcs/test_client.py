@@ -395,7 +395,7 @@ async def test_unresponsive_vcs_host_fails_the_request(
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
     client = ProxyClient(
-        HostReachability(), limits=replace(QUICK, unresponsive_timeout=0.1, connect_timeout=1.0), environ={}, netrc={}
+        HostReachability(), limits=replace(QUICK, unresponsive_timeout=0.1, connect_timeout=0.3), environ={}, netrc={}
     )
     go, guard = Path(program(tmp_path, "time.sleep(600)")), InternalHostGuard(environ={}, resolve=resolve_nothing)
     vcs = VersionControl(
@@ -408,8 +408,9 @@ async def test_unresponsive_vcs_host_fails_the_request(
         settings=lambda _environ: {},
         host_checker=client.host_checker,
     )
+    started = trio.current_time()
     for seconds in (10, 0.5):
-        with trio.fail_after(seconds), pytest.raises(Unreachable), client_waits():
+        with trio.fail_after(seconds), pytest.raises(Unreachable), client_waits(started_at=started):
             await fetch(vcs, FileKind.MOD)
     await vcs.aclose()
     client.close()
