@@ -18,7 +18,7 @@ from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.node.api.authentication import CONTAINER, sent_secret
 from p2pmods.node.api.dashboard import STATIC_FILES, static_response
 from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, unshared
-from p2pmods.node.api.prefix_searches import PrefixSearches, is_parent_of_private_target
+from p2pmods.node.api.prefix_searches import PrefixSearches, withhold_parent_probe
 from p2pmods.node.api.publishing import is_upload
 from p2pmods.node.api.routes import (
     CACHED_ONLY,
@@ -194,7 +194,7 @@ class App:
                 )
             case SumdbRoute():
                 return await self._sumdb.respond(route, access, cached_only=cached_only)
-            case _ if is_parent_of_private_target(route, access, self._privacy):
+            case _ if withhold_parent_probe(route, access, self._privacy):
                 return text(404, "not looked up, because the requested package is private", [NO_STORE])
             case _:
                 if not (access.is_provisional or access.is_remote):

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     ModuleRoute = FileRoute | ListRoute | QueryRoute
 
 MAX_UNIDENTIFIED: Final = 32  # client addresses, such as those of containers
+_ANY_ELEMENT: Final = "~any~"  # an element of a path that only a wildcard matches
 
 
 class _Probe(NamedTuple):
@@ -73,11 +74,12 @@ class PrefixSearches:
         return search
 
 
-def is_parent_of_private_target(route: ModuleRoute, access: Access, privacy: Privacy) -> bool:
-    """Return whether the request probes a public path only because the command line names a private one below it.
+def withhold_parent_probe(route: ModuleRoute, access: Access, privacy: Privacy) -> bool:
+    """Return whether the request probes a public path only because the command needs a private one below it.
 
     `go` alone finds a private module before it asks any proxy. In strict mode it requests all prefixes at once, so
-    `go get github.com/corp/lib@BRANCH` would send the name of the branch to a proxy as `github.com@BRANCH`.
+    `go get github.com/corp/lib@BRANCH` would send the name of the branch to a proxy as `github.com@BRANCH`. Such a probe
+    is still recorded, because the search recognizes an import by the requests for all of its prefixes.
     """
 
     def may_ask_proxy(path: str) -> bool:
@@ -92,9 +94,13 @@ def is_parent_of_private_target(route: ModuleRoute, access: Access, privacy: Pri
         return False
     subtree = f"{probe.path}/"
     targets = [path for path, end in search.targets if end == probe.endpoint and f"{path}/".startswith(subtree)]
-    if not targets or any(map(may_ask_proxy, targets)):
+    # The imports of `go mod tidy` are unknown, but a pattern such as `git.corp.example/*` makes all of them private.
+    if any(map(may_ask_proxy, targets or [f"{subtree}{_ANY_ELEMENT}"])):
         return False
-    return may_ask_proxy(probe.path) and not search.is_dependency(probe.path, probe.version)
+    if not may_ask_proxy(probe.path) or search.is_dependency(probe.path, probe.version):
+        return False
+    search.record_request(probe.path, probe.endpoint)
+    return True
 
 
 def _as_probe(route: ModuleRoute) -> _Probe | None:

@@ -101,6 +101,10 @@ class PrefixSearch:
         """Whether an unidentified client has paused for so long that its next request belongs to another command."""
         return next(reversed(self.requested.values()), -math.inf) < trio.current_time() - BURST_WINDOW
 
+    def record_request(self, path: str, endpoint: str) -> None:
+        """Record a request that may be a probe."""
+        self.requested[path, endpoint] = trio.current_time()
+
     def record_module(self, path: str, version: str) -> None:
         """Record that the command requested this module's go.mod, which it never does as a mere probe."""
         if self.is_identified:  # Otherwise the record would outlive the command.
@@ -123,7 +127,7 @@ class PrefixSearch:
 
         `is_package` reports whether `path` is a directory inside a cached module.
         """
-        self.requested[path, endpoint] = trio.current_time()
+        self.record_request(path, endpoint)
         token = _current.set(PrefixProbe(self, path, endpoint, version, is_package, find_copy))
         try:
             yield

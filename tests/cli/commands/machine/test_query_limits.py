@@ -105,6 +105,12 @@ async def test_patch_upgrades_and_replaced_modules_work_as_setup_advises(ann: De
     assert ann.leaks() == []
 
 
+async def test_tidy_does_not_reveal_the_parent_of_a_pattern_that_ends_in_a_wildcard(ann: Developer) -> None:
+    await ann.machine.set_up("team", "create", "office", "--private", "github.com/corp/*")
+    assert f"found {LIB}" in await ann.shell("go mod tidy")
+    assert not any("corp" in path for path in ann.leaks())
+
+
 async def test_public_parent_of_a_private_module_is_looked_up_only_if_it_is_needed(ann: Developer) -> None:
     parent = "github.com/corp"
     for version in ("v1.0.0", "v1.0.1"):

@@ -48,7 +48,7 @@ class ClientOfFickleHost(ProxyClient):
         async def connect():
             self.unanswered_since = min(self.unanswered_since, trio.current_time())
             started = trio.current_time()
-            while (reply_at := max(started, self.back_at) + self.delay) > trio.current_time():
+            while (reply_at := max(started, self.back_at) + self.delay) > trio.current_time():  # noqa: ASYNC110
                 await trio.sleep_until(reply_at)
             self.unanswered_since = math.inf
             if self.refuses:
