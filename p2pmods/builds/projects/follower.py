@@ -22,9 +22,9 @@ import trio
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.file_watch import change_stamp
-from p2pmods.builds.projects.commits import Repository
 from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
+from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.repository_needs import Checkout, RepositoryNeeds
 from p2pmods.builds.projects.required_files import installed_go
 from p2pmods.builds.projects.working_tree import read_working_tree

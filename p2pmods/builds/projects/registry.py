@@ -22,7 +22,6 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path, working_trees
-from p2pmods.builds.projects.project_read_threads import read_all
 from p2pmods.builds.projects.required_files import listed_files
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
@@ -284,6 +283,9 @@ class Projects:
 
     def _locate_all(self, exclusions: Iterable[Exclusion]) -> dict[Exclusion, Exclusion]:
         """Return the result of `located` for the exclusions whose directories respond."""
+        # This imports trio, which a command that only reads the list must not wait for.
+        from p2pmods.builds.projects.project_read_threads import read_all
+
         items = {item.directory: item for item in exclusions}
         found = read_all(items, lambda name: items[name].located(), self._limits.directory_timeout)
         return {items[name]: located for name, located in found.items()}

@@ -31,11 +31,12 @@ from p2pmods.protocol.replication.needs import MAX_NEEDS
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from p2pmods.builds.projects.commits import Repository, TrackedModule
+    from p2pmods.builds.projects.commits import TrackedModule
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.location import Location
     from p2pmods.builds.projects.refs import Ref
     from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.repository import Repository
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.protocol.replication.needs import Need
 

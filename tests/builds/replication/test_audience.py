@@ -201,7 +201,7 @@ async def test_a_team_learns_of_exactly_the_repositories_that_it_may(laptop, see
             assert versions <= history.allowed(team), number
     before = laptop.count
     for name, trees in history.trees.items():
-        for tree in trees:
+        for tree in (*trees, worktree(commit(trees[0]), f"last-{name}")):
             await history.build(name, last := history.write(name, tree / "last"))
             project = laptop.projects.find(str(last))
             assert (project and project.is_local) == {"local": True, "remove": None, None: False}[
