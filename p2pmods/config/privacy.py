@@ -19,7 +19,7 @@ stop its public downloads. A later GONOPROXY that leaves a path out lets it reac
 One command's patterns must not fail another. While the node serves a command whose patterns it knows, only those
 patterns and the node's own decide whether the request is forwarded, as `go` alone would send it. What the node does
 on its own initiative, namely asking peers and looking up checksums, still respects the other commands' patterns,
-except those such as `*`.
+except those such as `*`. Nor does GONOSUMDB=* hide a module that is already known to be public; see `record_public`.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
@@ -62,6 +62,7 @@ FILE_NAME: Final = "private.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
+MAX_PUBLIC_PATHS: Final = 100_000  # paths known to be public; beyond this, no more are recorded
 
 # Whether a path counts as being in a list when that list's patterns in the node's settings do not match it. None
 # means that the clients' environments decide. The column "set" replaces the list's own column if the user set the
@@ -150,6 +151,8 @@ class Privacy:
         self._history = (*self._remembered, self._reading.lists[0])
         self._write_lock = threading.Lock()
         self._requested: set[str] = set()
+        self._public: set[str] = set()
+        self._revealed_count = 0  # how many paths were hidden until they entered `_public`
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         # Returns the lists of the commands that are running.
         self.sessions = sessions
@@ -256,6 +259,27 @@ class Privacy:
                 self._requested = set()
             self._requested.add(path)
 
+    def record_public(self, path: str) -> None:
+        """Record that the checksum database lists `path`, or that a proxy has served it as a public module.
+
+        A command's patterns such as `*` then stop hiding it from others, provided that they keep it from the checksum
+        database. If they do not, that command may be the reason why a private database lists it.
+        """
+        if path not in self._public and len(self._public) < MAX_PUBLIC_PATHS:
+            self._public.add(path)
+            if path not in self._requested and any(lists.hides(path) for lists in self._remembered):
+                self._revealed_count += 1
+
+    def record_download(self, path: str) -> None:
+        """Record that a proxy has served a file of `path` for the request that the calling task handles."""
+        if _requester_lists(path) is not None and self.may_tell_peers(path):
+            self.record_public(path)
+
+    @property
+    def has_broad_patterns(self) -> bool:
+        """Whether any command has had a pattern such as `*` in GONOSUMDB, so that `record_public` has an effect."""
+        return any(lists.no_sumdb.text != lists.narrowed().no_sumdb.text for lists in self._remembered)
+
     def set_shared(self, shared: SharedPaths) -> None:
         """Replace the shared paths. Blocks.
 
@@ -291,7 +315,7 @@ class Privacy:
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        return self._current_node_lists(), self._remembered, len(self._requested), self.shared
+        return self._current_node_lists(), self._remembered, len(self._requested), self._revealed_count, self.shared
 
     def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
@@ -357,7 +381,11 @@ class Privacy:
         """Return the commands' lists that restrict what the node does with `path` on its own initiative."""
         commands = self.sessions() if path in self._requested else self._remembered
         own = _requester_lists(path)
-        return commands if own is None else (*own, *(lists.narrowed() for lists in commands))
+        if own is not None:
+            return (*own, *(lists.narrowed() for lists in commands))
+        if path in self._public:
+            return (_for_public_path(lists, path) for lists in commands)
+        return commands
 
     def _current_node_lists(self) -> tuple[PrivateLists, ...]:
         return self._current().lists if self._from_go else self._reading.lists
@@ -389,6 +417,12 @@ class _Matcher:
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
         self.matches = matches
+
+
+def _for_public_path(lists: PrivateLists, path: str) -> PrivateLists:
+    """Return what remains of a command's `lists` for a path that `record_public` has recorded."""
+    replaces_lost_lists = lists is EVERYTHING
+    return lists.narrowed() if lists.no_sumdb.matches(path) and not replaces_lost_lists else lists
 
 
 def _handling(request: CommandRequest) -> AbstractContextManager[None]:

@@ -227,3 +227,11 @@ def test_a_toolchain_is_looked_up_despite_gonosumdb(environ):
     privacy = make_privacy(environ | {"GONOSUMDB": "*"})
     assert privacy.may_ask_sumdb("golang.org/toolchain")
     assert privacy.may_forward_lookup("golang.org/toolchain")
+
+
+@pytest.mark.parametrize("settings", [{"GONOSUMDB": "*,git.corp.example"}, {"GOPRIVATE": "*", "GONOSUMDB": "none"}])
+def test_a_checksum_record_does_not_reveal_a_path_that_a_command_named_or_looked_up(environ, settings):
+    privacy = make_privacy(environ)
+    privacy.remember([lists_from_go_env(settings)])
+    privacy.record_public(PATH)
+    assert not privacy.may_tell_peers(PATH)

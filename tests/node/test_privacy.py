@@ -132,3 +132,21 @@ async def test_patterns_of_a_running_command_do_not_fail_another(tmp_path, envir
             assert (await node.get(f"/{second['token']}/{path}")).status_code == 200
         await request_secret(node, f"/{first['token']}")
         assert world.request_count("secret") == 0
+
+
+async def test_a_command_that_hides_everything_does_not_end_the_sharing_of_public_modules(tmp_path, environ):
+    limits = MeshLimits(swarms=SwarmLimits(private_poll_interval=0.05))
+    async with open_world(tmp_path, mesh=limits) as world:
+        world.publish()
+        world.publish(SECRET)
+        async with world.node(environ=environ, **world.meshed()) as node:
+            for module, private in ((WIDGET, []), (SECRET, [{"private": "*", "no_sumdb": "*"}])):
+                session = await node.control("POST", "sessions", {"private": private})
+                assert (await node.get(f"/{session['token']}/{module.path}/@v/v1.0.0.mod")).status_code == 200
+            assert node.node.mesh.policy.may_ask(WIDGET.path)
+            assert not node.node.mesh.policy.may_ask(SECRET.path)
+            await wait_until(partial(has_offers, node, 1))
+        async with world.node(environ=environ, **world.meshed()) as node:
+            await wait_until(partial(has_offers, node, 1))
+            assert not node.node.mesh.policy.may_ask(SECRET.path)
+        assert world.request_count("lookup/git.corp") == 0

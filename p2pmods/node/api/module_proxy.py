@@ -284,6 +284,8 @@ class ModuleProxyApi:
             session.stats.record(result, pinned=pinned)
             if pinned and not result.proven:
                 self._pin(result, Pin(session.origin))
+        if result.source is SourceKind.UPSTREAM:
+            self._privacy.record_download(result.key.module.path)
         has_checksum = result.key.kind is not FileKind.INFO
         if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)

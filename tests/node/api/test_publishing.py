@@ -265,6 +265,6 @@ async def test_unreachable_database_gives_503(world: World) -> None:
 
 async def test_a_toolchain_needs_its_proof(world: World) -> None:
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64")
-    async with world.node(private="golang.org") as node:
+    async with world.node(sumdb="off") as node:
         response = await put(node, zip_of(toolchain))
     assert (response.status_code, "must be verified" in response.text) == (400, True)
