@@ -78,8 +78,8 @@ def withhold_parent_probe(route: ModuleRoute, access: Access, privacy: Privacy) 
     """Return whether the request probes a public path only because the command needs a private one below it.
 
     `go` alone finds a private module before it asks any proxy. In strict mode it requests all prefixes at once, so
-    `go get github.com/corp/lib@BRANCH` would send the name of the branch to a proxy as `github.com@BRANCH`. Such a probe
-    is still recorded, because the search recognizes an import by the requests for all of its prefixes.
+    `go get github.com/corp/lib@BRANCH` would send the name of the branch to a proxy as `github.com@BRANCH`. Such a
+    probe is still recorded, because the search recognizes an import by the requests for all of its prefixes.
     """
 
     def may_ask_proxy(path: str) -> bool:
