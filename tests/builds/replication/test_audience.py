@@ -191,7 +191,7 @@ class History:
         return {version for version, name in self.sources.items() if name in names}
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("seed", seeds(2, first=2))
 async def test_a_team_learns_of_exactly_the_repositories_that_it_may(laptop, seed):
     history = History(laptop, seed)
     for number in range(30):
