@@ -117,6 +117,9 @@ class TroubledWork:
         return [job]
 
     def upgrade_all(self, dependency: Dependency) -> list[Job]:
+        """Upgrade when one module has a new tag, and another is at a commit after its newest tag."""
+        other = self._rng.choice([module for module in dependency.repository.tagged if module != dependency.module])
+        self._day.compare([self._get_new_commit(replace(dependency, module=other), "main")])
         self._release(dependency)
         return [Job(dependency.project, "go get -u ./...")]
 
