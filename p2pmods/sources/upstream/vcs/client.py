@@ -37,6 +37,7 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.proxy.client_env import MAX_DOWNLOADS, ClientEnvironment, client_env_for
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
 from p2pmods.sources.upstream.vcs.clones import attach, evict, repair
+from p2pmods.sources.upstream.vcs.discovery import ImportTags
 from p2pmods.sources.upstream.vcs.env import (
     client_go_environment,
     go_environment,
@@ -45,7 +46,7 @@ from p2pmods.sources.upstream.vcs.env import (
     toolchain_environment,
 )
 from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
-from p2pmods.sources.upstream.vcs.git_wrapper import wrap_git
+from p2pmods.sources.upstream.vcs.git_wrapper import override_for_go, wrap_git
 from p2pmods.sources.upstream.vcs.routes import RouteFinder
 from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
 
@@ -127,6 +128,7 @@ class VersionControl:
         `max_clone_bytes`, which may block, returns how large it may be now.
         """
         self._go = go
+        self._import_tags = ImportTags(limits.checkout_idle_timeout)
         self._clones = clones
         self._max_clone_bytes = max_clone_bytes
         self._clones_fit_in = math.inf  # the limit at the last eviction, or infinity if they may have grown since
@@ -392,17 +394,25 @@ class VersionControl:
             raise UpstreamUnavailable(SOURCE, _NO_GO)
         env = self._environment(checkout, client_env, settings) | dict(go.environ)
         routes = RouteFinder(checkout.path.partition("/")[0], env)
-        run = partial(
-            run_bounded,
-            [go.command, *arguments],
-            cwd=checkout.work_dir,
-            env=self._with_git_wrapper(env, checkout, client_env),
-            timeout=self._limits.run_timeout,
-            max_output=_MAX_OUTPUT,
-            allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
-            stop_gently=True,
-            on_start=routes.on_start,
-        )
+        wrapped = self._with_git_wrapper(env, checkout, client_env)
+        if arguments[0] == "list":
+            arguments = ["list", "-v", *arguments[1:]]  # prints the `go-import` tag
+
+        async def start(overrides: Mapping[str, str]) -> Completed:
+            return await run_bounded(
+                [go.command, *arguments],
+                cwd=checkout.work_dir,
+                env=override_for_go(wrapped, overrides),
+                timeout=self._limits.run_timeout,
+                max_output=_MAX_OUTPUT,
+                allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
+                stop_gently=True,
+                on_start=routes.on_start,
+            )
+
+        # `go` needs the real network to download a toolchain, and to judge a refusal in `_is_skipped_by_go`.
+        may_repeat = wrapped != env and not go.environ and not checkout.is_tainted
+        run = partial(self._import_tags.run, checkout.path, client_env, start, may_repeat=may_repeat)
         try:
             if self._host_checker is None or not is_fail_fast():
                 return await run()

@@ -8,6 +8,7 @@ command line that it does not know to Git unchanged. Without it, as on Windows, 
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import sys
 from typing import TYPE_CHECKING, Final
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 
 _SCRIPT: Final = r"""#!/bin/sh
 PATH=${PATH#*:}
+eval "$P2PMODS_GIT_RESTORE"
 tool() { PATH=$PATH:/usr/bin:/bin "$@"; }
 
 # Git must be able to remove its lock files even if the link to the clones is gone.
@@ -97,10 +99,21 @@ def wrap_git(
     script.parent.mkdir(exist_ok=True)
     script.write_text(_SCRIPT)
     script.chmod(0o700)
+    if not os.access(script, os.X_OK):  # The file system is mounted with `noexec`.
+        return {}
     memo.mkdir(exist_ok=True)
     return {
         "PATH": f"{script.parent}{os.pathsep}{path}",
         "P2PMODS_GIT_MEMO": str(memo),
         "P2PMODS_GIT_FOLLOW": "1" if follows_host else "",
         "P2PMODS_GIT_REFERENCE": str(reference or ""),
+        "P2PMODS_GIT_RESTORE": "",
     }
+
+
+def override_for_go(environ: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:
+    """Return `environ`, in which the script must be enabled, with `overrides` that Git does not see."""
+    commands = [
+        f"export {name}={shlex.quote(environ[name])}" if name in environ else f"unset {name}" for name in overrides
+    ]
+    return {**environ, **overrides, "P2PMODS_GIT_RESTORE": "; ".join(commands)}
