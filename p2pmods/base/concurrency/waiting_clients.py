@@ -96,14 +96,15 @@ def client_waits(
 
 @contextmanager
 def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
-    """Give this block the patience of a waiting client, in `context` or else the current one.
+    """Give this block the patience of a waiting client, in `context` or else as a new command.
 
     Background work that uses this must set a deadline of its own.
     """
+    context = context or replace(current_context(), started_at=math.inf)
     client = Waiters()
     client._add_clients(+1)
     try:
-        with using_context(replace(context or current_context(), waiters=client)):
+        with using_context(replace(context, waiters=client)):
             yield
     finally:
         client._add_clients(-1)

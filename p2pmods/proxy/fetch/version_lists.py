@@ -64,7 +64,7 @@ from p2pmods.proxy.ingest.fetch_result import (
     failure_verdict,
 )
 from p2pmods.sources.upstream.errors import Unresponsive
-from p2pmods.sources.upstream.net.circuit_breaker import SILENCE_TIMEOUT
+from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
 from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe, needs_newest
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SourceKind
@@ -339,7 +339,7 @@ class VersionLists:
                 raise
             return None
         if isinstance(cause, Unresponsive) and cause.host and timeout >= SILENCE_TIMEOUT:
-            repeat = partial(self._from_upstream, path, query_key, request, SILENCE_TIMEOUT)
+            repeat = partial(self._from_upstream, path, query_key, request, MAX_SILENCE_TIMEOUT)
             self._abandoned.finish(path, query_key, cause.host, repeat)
         old = await trio.to_thread.run_sync(self._describe_old, path, query_key, response.body, cause)
         return replace(response, old=old)

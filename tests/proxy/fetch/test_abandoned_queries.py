@@ -22,13 +22,15 @@ async def abandon(*, replies_after=5, takes=0, route_afterward="direct", count=1
     breakers, tokens, routes = HostReachability(), [], {PATH: "direct"}
 
     async def repeat():
+        assert not client_env_for(PATH).reachability.begin_attempt(PATH, now=trio.current_time())
         await trio.sleep(takes)
         tokens.append(client_env_for(PATH).environ["TOKEN"])
 
     breakers.mark_unresponsive(HOST, started=trio.current_time())
     async with trio.open_nursery() as nursery:
         queries = AbandonedQueries(breakers, SimpleNamespace(route=routes.get), nursery)
-        with client_waits(client_env=ClientEnvironment({"TOKEN": "ann"}, Patterns(PATH))):
+        with client_waits(client_env=ClientEnvironment({"TOKEN": "ann"}, Patterns(PATH)), started_at=0):
+            client_env_for(PATH).reachability.mark_unresponsive(PATH, started=0, waited=10)
             credentials = weakref.ref(client_env_for(PATH))
             for number in [*range(count), 0]:
                 queries.finish(PATH, f"branch{number}", HOST, repeat)
@@ -36,7 +38,7 @@ async def abandon(*, replies_after=5, takes=0, route_afterward="direct", count=1
         await trio.sleep(replies_after)
         breakers.succeeded(HOST, now=trio.current_time())
     assert credentials() is None
-    return tokens, breakers.silence_timeout(HOST)
+    return tokens, breakers.silence_timeout("route git.example.com:443")
 
 
 @pytest.mark.parametrize(("takes", "timeout"), [(1, 10), (12, 15), (100, 30)])

@@ -208,11 +208,12 @@ class HostReachability:
 
     def silence_timeout(self, host: str) -> float:
         """Return the seconds without a reply after which an old answer may replace that of `host`."""
-        return min(max(SILENCE_TIMEOUT, DELAY_MARGIN * self._expected_delay.get(host, 0.0)), MAX_SILENCE_TIMEOUT)
+        expected = self._expected_delay.get(_host_name(host), 0.0)
+        return min(max(SILENCE_TIMEOUT, DELAY_MARGIN * expected), MAX_SILENCE_TIMEOUT)
 
     def expect_delay(self, host: str, seconds: float) -> None:
-        """Record that `host` can take this long to answer a query."""
-        self._expected_delay[host] = seconds
+        """Record that `host` can take this long to answer a query, on any of its ports and routes."""
+        self._expected_delay[_host_name(host)] = seconds
 
     def is_silent(self, host: str, *, now: float) -> bool:
         """Return whether `host` has had its `silence_timeout` in this outage, and was still silent recently."""
@@ -249,9 +250,13 @@ class HostReachability:
 
     def connected(self, host: str, *, elapsed: float, now: float) -> None:
         """Record that `host` accepted a connection after `elapsed` seconds. It may still fail to answer requests."""
-        self._last_contact_at[host] = now
+        started = now - elapsed
         outage = self._outages.get(host)
-        if outage is None or now - outage.since < TRIAL_TIMEOUT / 2:  # Otherwise it waited for the outage to end.
+        # An attempt that waited for an outage to end says nothing about the usual delay. If another attempt has
+        # overtaken it, that one has already ended the outage.
+        is_overtaken = self._last_contact_at.get(host, -math.inf) > started
+        self._last_contact_at[host] = now
+        if not is_overtaken and now - (started if outage is None else outage.since) < TRIAL_TIMEOUT / 2:
             self._slowest_step = max(self._slowest_step, elapsed)
             self._last_step[host] = elapsed
         if outage is not None and outage.blocked_until is None:
@@ -274,6 +279,7 @@ class HostReachability:
     def _set_outage(self, host: str, outage: Outage) -> None:
         was_down = self.is_network_down
         if host not in self._outages:
+            self._last_probe_at.pop(host, None)  # A new outage is probed before the old ones.
             self.on_suspicion()
         self._outages[host] = outage
         if self.is_network_down and not was_down:
@@ -326,6 +332,11 @@ class HostReachability:
         self._last_step.clear()
         self._expected_delay.clear()
         self._outages.clear()
+
+
+def _host_name(host: str) -> str:
+    authority = host.removeprefix(ROUTE_PREFIX).partition(" ")[0]
+    return authority.rpartition(":")[0]
 
 
 def _is_route(host: str) -> bool:

@@ -84,7 +84,8 @@ class ConnectWatchdog:
         self._report()
         timeout = min(fail_fast_timeout(), self._connect_timeout)
         await self._wait_for_timeout(min(timeout, limit))
-        if needs_answer():  # A client may have begun to wait since the attempt started.
+        # Since the attempt started, a client may have begun to wait, or the host may have turned out to be slow.
+        while needs_answer() and trio.current_time() < self._deadline(self._client_timeout()):
             await self._wait_for_timeout(self._client_timeout())
         self._report(waited=timeout)
         raise ConnectTimeout("connection timed out")
@@ -95,7 +96,7 @@ class ConnectWatchdog:
             return longest
         if self._reachability.is_silent(self._host, now=trio.current_time()):
             return 0.0
-        return min(self._reachability.silence_timeout(self._host), longest)
+        return min(max(fail_fast_timeout(), self._reachability.silence_timeout(self._host)), longest)
 
     def _report(self, *, waited: float = 0.0) -> None:
         started = self._last_reply_at or self._started_at

@@ -393,7 +393,7 @@ class VersionControl:
         if go is None:
             raise UpstreamUnavailable(SOURCE, _NO_GO)
         env = self._environment(checkout, client_env, settings) | dict(go.environ)
-        routes = RouteFinder(checkout.path.partition("/")[0], env)
+        routes = RouteFinder(checkout.path.partition("/")[0], env, is_insecure=_is_insecure(checkout.path, settings))
         wrapped = self._with_git_wrapper(env, checkout, client_env)
         if arguments[0] == "list":
             arguments = ["list", "-v", *arguments[1:]]  # prints the `go-import` tag
@@ -437,7 +437,7 @@ class VersionControl:
             self._environ,
             settings=settings,
             git_http=self._git_http,
-            is_insecure=Patterns(settings.get("GOINSECURE", "")).matches(checkout.path),
+            is_insecure=_is_insecure(checkout.path, settings),
             credentials=self._may_use_credentials,
             extra=self._extra_env,
         )
@@ -527,6 +527,10 @@ class VersionControl:
         with open_for_reading(file) as opened:
             while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
                 sink.write(data)
+
+
+def _is_insecure(path: str, settings: Mapping[str, str]) -> bool:
+    return Patterns(settings.get("GOINSECURE", "")).matches(path)
 
 
 def _authority_for(path: str) -> str:

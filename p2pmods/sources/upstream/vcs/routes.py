@@ -16,7 +16,7 @@ import subprocess
 import sys
 from collections import defaultdict
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 import psutil
 import trio
 
+from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.subprocesses import wait_for_output
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS, invocation
 from p2pmods.sources.upstream.errors import Unresponsive
@@ -53,11 +54,15 @@ _INSPECTION_ERRORS: Final = (psutil.Error, subprocess.SubprocessError, ValueErro
 
 @dataclass(frozen=True, slots=True)
 class TcpRoute:
-    """A connection to a port, through the web proxy `via` unless that is empty."""
+    """A connection to a port, through the web proxy `via` unless that is empty.
+
+    The program tries `fallback_ports` if `port` fails, so a reply from any of them is enough.
+    """
 
     host: str
     port: int
     via: str = field(default="", repr=False)  # may contain a password
+    fallback_ports: tuple[int, ...] = ()
     may_prompt = False
 
     @property
@@ -65,8 +70,15 @@ class TcpRoute:
         proxy = f" via {self.via.rpartition('@')[2]}" if self.via else ""
         return f"{self.host}:{self.port}{proxy}"
 
+    @property
+    def ports(self) -> tuple[int, ...]:
+        return self.port, *self.fallback_ports
+
     async def test(self, watchdog: ConnectWatchdog) -> None:
-        url = RequestUrl(self.name, "https" if self.via else "http", self.host, self.port, "/")
+        await race(Attempt(partial(self._connect, port, watchdog), head_start=0) for port in self.ports)
+
+    async def _connect(self, port: int, watchdog: ConnectWatchdog) -> None:
+        url = RequestUrl(self.name, "https" if self.via else "http", self.host, port, "/")
         with closing(ConnectionPool({"HTTPS_PROXY": self.via}, idle_timeout=0)) as pool:
             (await pool.open_stream(url, watchdog)).close()
 
@@ -88,7 +100,9 @@ class TunnelRoute:
 class RouteFinder:
     """Inspects one run of `go` for a module on `host`, in the environment `environ`."""
 
-    def __init__(self, host: str, environ: Mapping[str, str]) -> None:
+    def __init__(self, host: str, environ: Mapping[str, str], *, is_insecure: bool) -> None:
+        """`is_insecure` means that GOINSECURE matches the module, so `go` tries HTTP after 5 s without HTTPS."""
+        self._is_insecure = is_insecure
         self._host = host
         self._environ = environ
         self._pid: int | None = None
@@ -173,7 +187,8 @@ class RouteFinder:
         """Return the route of the `?go-get=1` request if `go` may be making it. Windows resolves without a socket."""
         if self._has_seen_children or not (sys.platform == "win32" or go.net_connections("all")):
             return None
-        return _web_route(self._host, 443, self._environ)
+        route = _web_route(self._host, _PORTS["https"], self._environ)
+        return replace(route, fallback_ports=(_PORTS["http"],)) if self._is_insecure and not route.via else route
 
     def _ssh_routes(self, ssh: psutil.Process, children: list[psutil.Process]) -> Iterator[Route]:
         program, *arguments = ssh.cmdline()
@@ -252,7 +267,7 @@ def _unanswered(process: psutil.Process, route: TcpRoute | None) -> list[TcpRout
     dialed = [TcpRoute(*socket.raddr) for socket in sockets if socket.status == psutil.CONN_SYN_SENT and socket.raddr]
     if route is None:
         return dialed
-    has_moved_on = is_connected or any(other.port != route.port for other in dialed)
+    has_moved_on = is_connected or any(other.port not in route.ports for other in dialed)
     return dialed if has_moved_on and not route.via else [route]
 
 

@@ -87,6 +87,14 @@ def test_unresponsive_host_that_accepts_a_connection_recovers_and_raises_the_tim
     assert state.unresponsive_timeout(1.5) == 1.5
 
 
+def test_attempts_that_waited_for_a_gap_to_end_do_not_raise_the_timeout() -> None:
+    state = HostReachability()
+    state.mark_unresponsive(HOST, started=0)
+    for elapsed in (20, 12, 4):
+        state.connected(HOST, elapsed=elapsed, now=20)
+    assert state.unresponsive_timeout(1.5) == 1.5
+
+
 def test_later_success_overrides_failure_of_an_earlier_request() -> None:
     state = HostReachability()
     state.succeeded(HOST, now=5)

@@ -77,7 +77,7 @@ async def test_command_gets_the_answer_that_go_alone_would_get(autojump_clock, s
         gap = rng.choice([0, 0, 0, 5, 17, 25, 40])
         host.back_at = trio.current_time() + gap
         host.refuses = rng.random() < 0.2
-        host.delay = 0.01 if host.refuses else rng.choice([0.05, 0.05, 2, 4, 8])
+        host.delay = 0.01 if host.refuses else rng.choice([0.05, rng.uniform(1, 9)])
         go_succeeds = not host.refuses and gap + host.delay < GO_TIMEOUT
         timeout = rng.choice([HAS_COPY, HAS_OLD_ANSWER, HAS_NOTHING])
         is_answered, waited = await host.command(timeout)

@@ -8,8 +8,10 @@ import socket
 import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
+import psutil
 import pytest
 import trio
 
@@ -22,7 +24,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
-from p2pmods.sources.upstream.vcs.routes import RouteFinder
+from p2pmods.sources.upstream.vcs.routes import RouteFinder, TcpRoute, _unanswered
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
 from tests.scripts import require_git
@@ -115,6 +117,16 @@ async def test_run_that_waits_for_the_lock_of_a_clone_has_the_same_deadline(tmp_
             nursery.cancel_scope.cancel()
 
 
+async def test_insecure_discovery_is_one_route_that_responds_if_either_port_does() -> None:
+    checker = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={}).host_checker
+    with unresponsive_listener() as https, socket.create_server(("127.0.0.1", 0)) as http:
+        route = TcpRoute(*https.getsockname(), fallback_ports=(http.getsockname()[1],))
+        dialing = SimpleNamespace(status=psutil.CONN_SYN_SENT, raddr=http.getsockname())
+        assert _unanswered(SimpleNamespace(net_connections=lambda _kind: [dialing]), route) == [route]
+        with fail_fast(8):
+            await checker.watch_route(route, trio.Event())
+
+
 async def test_discovery_has_a_deadline(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         env = client_env(tmp_path, "unused:", HTTPS_PROXY=f"http://127.0.0.1:{silent.getsockname()[1]}")
@@ -146,9 +158,7 @@ async def test_outage_is_remembered_for_the_route_until_a_probe_gets_a_reply(tmp
             assert not client.reachability.is_in_outage(route)
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("autojump_clock")
-async def test_route_that_has_always_been_slow_can_finish_during_another_outage() -> None:
+async def test_route_that_has_always_been_slow_can_finish_during_another_outage(autojump_clock) -> None:
     class SlowTunnel:
         name = "git.example.com:22 via bastion"
         may_prompt = True
