@@ -239,7 +239,8 @@ class ModuleProxyApi:
                 self._record_listing(access.session, list_name(path), listing)
                 return listing_response(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
-                listing = await self._version_lists.query(path, query, cached_only=cached_only)
+                is_go = access.session is not None and access.session.prefix_search is not None
+                listing = await self._version_lists.query(path, query, cached_only=cached_only, for_go=is_go)
                 _check_no_downgrade(query_name(path, query), path, query, listing.old, access.session)
                 self._record_listing(access.session, query_name(path, query), replace(listing, withheld=""))
                 return listing_response(listing, "application/json")

@@ -205,10 +205,13 @@ class VersionLists:
                 continue
             return
 
-    async def query(self, path: str, query: str | None, *, cached_only: bool = False) -> VersionResponse:
+    async def query(
+        self, path: str, query: str | None, *, cached_only: bool = False, for_go: bool = False
+    ) -> VersionResponse:
         """Answer `@v/<query>.info`, or `@latest` if `query` is None. Raises the same errors as `versions`."""
         if query is None:
-            return await self._get(path, _LATEST, partial(self._upstream.fetch_latest, path), cached_only=cached_only)
+            request = partial(self._upstream.fetch_latest, path, for_go=for_go)
+            return await self._get(path, _LATEST, request, cached_only=cached_only)
         request = partial(self._upstream.fetch_query, path, query)
         return await self._get(path, _query_key(query), request, cached_only=cached_only)
 

@@ -231,15 +231,15 @@ class Upstream:
         request = partial(self._get, path=url, kind=ResourceKind.LIST, client_env=client_env_for(path))
         return await self._search(path, url, request, lambda vcs: vcs.versions(path))
 
-    async def fetch_latest(self, path: str) -> tuple[bytes, Source]:
+    async def fetch_latest(self, path: str, *, for_go: bool = False) -> tuple[bytes, Source]:
         """Return the `.info` for `@latest` and its source. Raises UpstreamFailed or InvalidPath.
 
         The error is a NotFound if the upstream has no `@latest`, in which case the caller should use the version
-        list.
+        list. See `VersionControl.latest` for `for_go`.
         """
         url = f"{escape_path(path)}/@latest"
         request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))
-        return await self._search(path, url, request, lambda vcs: vcs.query(path, "latest"))
+        return await self._search(path, url, request, lambda vcs: vcs.latest(path, for_go=for_go))
 
     async def fetch_query(self, path: str, query: str) -> tuple[bytes, Source]:
         """Return the `.info` for a branch, tag or commit hash, and its source.

@@ -30,6 +30,7 @@ from p2pmods.sources.upstream.errors import (
     Unreachable,
     Unresponsive,
     UpstreamFailed,
+    UpstreamNotFound,
     UpstreamRefused,
     UpstreamUnavailable,
 )
@@ -187,6 +188,17 @@ class VersionControl:
             return format_info(Info(str(version or ""), time, origin))
         except (MalformedData, TypeError) as error:
             raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
+
+    async def latest(self, path: str, *, for_go: bool) -> bytes:
+        """Return the body of `@latest`.
+
+        The `go` command requests it only if no listed version will do, and alone it would then take the head of the
+        default branch. Other clients expect the newest release.
+        """
+        if for_go:
+            with suppress(UpstreamNotFound):  # Only Git has this name.
+                return await self.query(path, "HEAD")
+        return await self.query(path, "latest")
 
     async def hash_tags(
         self, origins: Mapping[ModuleVersion, Mapping[str, Any]], client_env: ClientEnvironment | None

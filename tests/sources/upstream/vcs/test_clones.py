@@ -81,6 +81,24 @@ async def test_a_command_lists_the_refs_once_and_fetches_nothing_for_its_lists(h
 
 
 @with_git
+async def test_an_untagged_commit_is_upgraded_as_by_go_alone(host: MeteredHost, world: World) -> None:
+    host.commit(LIB, {"a": ""})
+    twin = host.machine("twin")
+    await go(twin, "get", f"{LIB}@main")
+    async with world.node(private=LIB) as node:
+        ada = host.machine("ada", GOPROXY=str(node.http.base_url), GONOPROXY="none")
+        await go(ada, "get", f"{LIB}@main")
+        await trio.run_process(
+            ["git", "-c", "user.name=A", "-c", "user.email=a@example.com", "commit", "--allow-empty", "-qm", "later"],
+            cwd=host.repository,
+            env={**twin, "GIT_COMMITTER_DATE": "2090-01-01T00:00:00Z"},
+        )
+        alone = await go(twin, "list", "-m", "-u", "all")
+        assert "[v1.0.1-0.2090" in alone
+        assert await go(ada, "list", "-m", "-u", "all") == alone
+
+
+@with_git
 async def test_an_environment_of_many_commands_sees_each_new_tag(host: MeteredHost) -> None:
     vcs = make_vcs(host, idle_timeout=60)
     with command(host.machine("ada"), is_one_command=False):
