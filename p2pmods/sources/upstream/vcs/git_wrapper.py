@@ -29,13 +29,35 @@ memo=$P2PMODS_GIT_MEMO/$clone
 
 list_refs_once() {
     exec 9>>"$memo.lock"  # shows RouteFinder which runs wait for each other
+    has_waited=
     until [ -f "$memo.refs" ] || tool ln -s $$ "$memo.pid" 2>/dev/null; do
+        has_waited=1
         kill -0 "$(tool readlink "$memo.pid")" 2>/dev/null && tool sleep 0.02 || break
     done
     [ -f "$memo.refs" ] && return
     trap 'tool rm -f "$memo.pid"' EXIT
     trap 'exit 143' TERM
-    git "$@" >"$memo.$$" 9>&- && tool mv -f "$memo.$$" "$memo.refs"
+    if [ "$has_waited" ] && [ -f "$memo.failed" ]; then  # Otherwise the waiting runs would time out one by one.
+        tool cat "$memo.failed" >&2
+        return 128
+    fi
+    tool rm -f "$memo.failed"
+    git "$@" >"$memo.$$" 2>"$memo.$$.error" 9>&- && tool mv -f "$memo.$$" "$memo.refs" && return
+    status=$?
+    tool cat "$memo.$$.error" >&2
+    [ $status = 128 ] && tool mv -f "$memo.$$.error" "$memo.failed"
+    return $status
+}
+
+# A host ignores an offered commit if it has been offered a child of it, even a shallow one, and then resends the
+# whole history. If the clone has such a parent, offer only the commits whose history is complete.
+unshallow_without_resending() {
+    parents=$(git --git-dir=. cat-file --batch <shallow | tool sed -n 's/^parent //p' | tool grep -vxFf shallow)
+    printf '%s\n' "$parents" | git --git-dir=. cat-file --batch-check | tool grep -q ' commit ' || return
+    complete=$(tool sed 's/^/--no-contains=/' shallow)
+    tips=$(git --git-dir=. for-each-ref $complete --sort=-creatordate --count=16 \
+        --format='--negotiation-tip=%(objectname)')
+    [ "$tips" ] && git --git-dir=. fetch --unshallow -f $tips origin $(tool cat shallow) && [ ! -f shallow ]
 }
 
 local_tags() { git --git-dir=. for-each-ref --format='%(objectname)%09%(refname)' refs/tags; }
@@ -66,6 +88,8 @@ case "$*" in
     [ "$P2PMODS_GIT_REFERENCE" ] && exec git "$@"  # This is not the clone of the other runs.
     git "$@" && : >"$memo.fetched"
     exit ;;
+"fetch --unshallow "*" origin")
+    unshallow_without_resending 2>/dev/null && exit ;;
 "tag -l")  # If this prints nothing, `go` asks the host for the tag's commit.
     [ "$P2PMODS_GIT_FOLLOW" ] && exit ;;
 "for-each-ref "*--merged*)  # If this prints nothing, `go` fetches all tags before it chooses a pseudo-version.

@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
+from random import Random
 from typing import TYPE_CHECKING, Any
 
+import psutil
 import pytest
 import trio
 
 from p2pmods.base.concurrency.subprocesses import run_bounded
 from p2pmods.base.concurrency.waiting_clients import client_waits
-from p2pmods.base.errors import NotFound, Refused
+from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -24,6 +27,7 @@ from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 from p2pmods.store.datadir.fs import remove_tree
 from simulations.virtual.git_repos import git
 from tests.polling import wait_until
+from tests.seeds import seeds
 from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost, go
 from tests.sources.upstream.vcs.test_client import fetch, resolve_nothing
 
@@ -78,6 +82,52 @@ async def test_a_command_lists_the_refs_once_and_fetches_nothing_for_its_lists(h
             for path in MODULES:
                 nursery.start_soon(vcs.versions, path)
     assert host.take_sent() == alone
+
+
+@with_git
+@pytest.mark.parametrize("seed", seeds(1))
+async def test_the_history_is_sent_only_once(host: MeteredHost, seed: int) -> None:
+    rng, vcs, ada = Random(seed), make_vcs(host), host.machine("ada")
+    host.commit(LIB, {"large": rng.randbytes(200_000).hex()})
+    host.commit(LIB, {"large": ""}, "v1.0.1")
+    for minor in range(1, 9):
+        tags = [f"v1.{minor}.0"] if rng.random() < 0.5 else []
+        await trio.run_process(  # Git offers its commits in the order of their dates.
+            ["git", "-c", "user.name=A", "-c", "user.email=a@example.com", "commit", "--allow-empty", "-qm", "later"],
+            cwd=host.repository,
+            env={**ada, "GIT_COMMITTER_DATE": f"209{minor}-01-01T00:00:00Z"},
+        )
+        for tag in tags:
+            git(host.repository, "tag", tag)
+        if not tags or rng.random() < 0.5:
+            with command(ada):
+                await resolve(vcs, tags[0] if tags else "main")
+    assert len(host.take_sent()) < 400_000
+
+
+@with_git
+async def test_runs_that_wait_for_a_listing_share_its_failure(host: MeteredHost) -> None:
+    vcs, ada = make_vcs(host), host.machine("ada")
+    await go(ada, "list", "-m", str(V1))
+    (host.root / "ssh").write_text('echo >>"$SENT"; until [ -f "$SENT.end" ]; do sleep 0.05; done; exit 255')
+    host.take_sent()
+
+    async def fail(path: str) -> None:
+        with pytest.raises(SourceError):
+            await vcs.versions(path)
+
+    def is_waiting(process: psutil.Process) -> bool:
+        with suppress(psutil.Error):
+            return process.cmdline()[1:] == ["0.02"]
+        return False
+
+    with command(ada):
+        async with trio.open_nursery() as nursery:
+            for path in MODULES[:2]:
+                nursery.start_soon(fail, path)
+            await wait_until(lambda: any(map(is_waiting, psutil.Process().children(recursive=True))))
+            (host.root / "sent.end").touch()
+    assert host.take_sent() == b"\n"
 
 
 @with_git
