@@ -54,7 +54,6 @@ from p2pmods.go.gocmd.project import read_sums
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.h1 import GoSum
-from p2pmods.go.gomod.version_query import may_move
 from p2pmods.proxy.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.sources.upstream.prefix_search import PrefixSearch
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
@@ -300,6 +299,7 @@ class GoSessions:
             has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
             upgrades_all=command.flags.get("u", "false") != "false",
             is_listed=partial(_is_listed, ref(session)),
+            may_downgrade=partial(_may_downgrade, ref(session)),
         )
         self._nursery.start_soon(self._read_project, session, command, program, plan, has_go_sum)
         await self._project_reader.wait_briefly(command.directory, has_go_sum)
@@ -510,11 +510,16 @@ def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
 
 def _read_upgrades(command: GoCommand, files: GoFiles) -> Upgrades | None:
     """Return what a `go get` command may change, or None if its project is unreadable. This may block."""
-    if not any(may_move(target.partition("@")[2]) for target in command.targets if "@" in target):
+    if not any("@" in target for target in command.targets):
         return NO_UPGRADES
     with suppress(P2pmodsError, OSError):
         return Upgrades.of(command.targets, files.read(MAX_GO_MOD_BYTES))
     return None
+
+
+def _may_downgrade(reference: ref[Session]) -> bool:
+    session = reference()
+    return session is None or session.upgrades is None or session.upgrades.may_downgrade
 
 
 def _is_listed(reference: ref[Session], path: str, version: str | None) -> bool:

@@ -136,6 +136,11 @@ class Access:
     def is_offline(self) -> bool:
         return self.session is not None and self.session.is_offline
 
+    @property
+    def upgrades(self) -> Upgrades | None:
+        """What the client may change in its go.mod, or None if that is unknown."""
+        return None if self.session is None or self.session.is_launcher else self.session.upgrades
+
     def waiting(self) -> AbstractContextManager[None]:
         """Return the context in which to handle a request that this client is waiting for."""
         session = self.session

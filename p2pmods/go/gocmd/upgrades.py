@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.semver import compare, sort_key
+from p2pmods.go.gomod.semver import compare, is_valid, sort_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -32,6 +32,16 @@ class Upgrades:
         listed = sorted((module for module, _ in project.sums.modules), key=lambda module: sort_key(module.version))
         required = [module for mod in project.mods for module in mod.requires]
         return cls(tuple(targets), {module.path: module.version for module in (*listed, *required)})
+
+    @property
+    def may_downgrade(self) -> bool:
+        """Whether a target may name a lower version than the current one, as any branch or commit can."""
+        for target in self.targets:
+            pattern, _, query = target.partition("@")
+            versions = (version for path, version in self.current.items() if _may_match(pattern, path))
+            if any(not is_valid(query) or compare(query, version) < 0 for version in versions):
+                return True
+        return False
 
     def lowered_by(self, path: str, branch: str | None, version: str) -> str | None:
         """Return the current version of module `path` if the command would lower it to `version`, or else None.

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
     from p2pmods.proxy.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
-    from p2pmods.proxy.fetch.version_lists import OldAnswer, VersionLists, VersionResponse
+    from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.proxy.ingest.write_behind import WriteBehind
     from p2pmods.store.store import Store
 
@@ -234,14 +234,14 @@ class ModuleProxyApi:
                     self._check_tag(result, access)
                 return response
             case ListRoute(path):
-                listing = await self._version_lists.versions(path, cached_only=cached_only)
-                _check_no_downgrade(list_name(path), path, None, listing.old, access.session)
+                listing = await self._version_lists.versions(path, cached_only=cached_only, upgrades=access.upgrades)
                 self._record_listing(access.session, list_name(path), listing)
                 return listing_response(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
                 is_go = access.session is not None and access.session.prefix_search is not None
-                listing = await self._version_lists.query(path, query, cached_only=cached_only, for_go=is_go)
-                _check_no_downgrade(query_name(path, query), path, query, listing.old, access.session)
+                listing = await self._version_lists.query(
+                    path, query, cached_only=cached_only, for_go=is_go, upgrades=access.upgrades
+                )
                 self._record_listing(access.session, query_name(path, query), replace(listing, withheld=""))
                 return listing_response(listing, "application/json")
 
@@ -366,26 +366,6 @@ class ModuleProxyApi:
             self._failures.forget_old_answer(name)
         if session is not None:
             session.stats.record_listing(name, listing.withheld)
-
-
-def _check_no_downgrade(
-    name: str, path: str, branch: str | None, old: OldAnswer | None, session: Session | None
-) -> None:
-    """Raise FetchFailed if an old answer could lower a requirement in the client's go.mod.
-
-    If that file is unknown, any version on this machine may be the required one.
-    """
-    if old is None:
-        return
-    upgrades = None if session is None or session.is_launcher else session.upgrades
-    if upgrades is not None:
-        higher = upgrades.lowered_by(path, branch, old.version)
-    else:
-        higher = None if branch is None or old.highest_known == old.version else old.highest_known
-    if higher is not None:
-        summary = f"the last known answer would be a downgrade from {higher}"
-        advice = f"try again later, or request the version {old.version}"
-        raise FetchFailed(name, FailureVerdict.UNAVAILABLE, [old.cause], summary, advice)
 
 
 def _with_remote_advice(failure: FetchFailed) -> FetchFailed:

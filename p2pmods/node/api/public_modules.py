@@ -221,7 +221,7 @@ class PublicModulesApi:
         return VersionResponse(body, listing.source) if body else None
 
     async def _query(self, path: str, query: str | None, cached_only: bool) -> VersionResponse | None:
-        info = await self._version_lists.query(path, query, cached_only=cached_only)
+        info = await self._version_lists.query(path, query, cached_only=cached_only, upgrades=None)
         return info if await self._proof(ModuleVersion(path, parse_info(info.body).version), cached_only) else None
 
     async def _has_records(self, path: str) -> bool:

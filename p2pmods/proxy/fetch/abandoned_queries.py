@@ -7,6 +7,7 @@ process that waits for a dead host can hold the lock of a clone for minutes.
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -39,6 +40,8 @@ class AbandonedQueries:
         self._nursery = nursery
         # The values keep each command's credentials alive until its query has ended.
         self._pending: dict[tuple[str, str], object] = {}
+        # For each host, how long its concurrent queries took. It is infinite for those that are running.
+        self._durations: dict[str, list[float]] = {}
 
     def finish(self, path: str, query: str, host: str, repeat: Callable[[], Awaitable[object]]) -> None:
         """Call `repeat` in the background, in the caller's context, if `host` replies soon."""
@@ -64,7 +67,9 @@ class AbandonedQueries:
 
     async def _measure(self, host: str, repeat: Callable[[], Awaitable[object]]) -> None:
         """Repeat the query. A slow host is slow again, whereas one whose outage has ended is not."""
-        self._reachability.expect_delay(host, MAX_SILENCE_TIMEOUT)
+        durations = self._durations.setdefault(host, [])
+        durations.append(math.inf)
+        self._reachability.expect_delay(host, math.inf)
         started = trio.current_time()
         duration = 0.0
         with (
@@ -74,4 +79,7 @@ class AbandonedQueries:
         ):
             await repeat()
             duration = trio.current_time() - started
-        self._reachability.expect_delay(host, duration)
+        durations[durations.index(math.inf)] = duration
+        self._reachability.expect_delay(host, max(durations))
+        if math.inf not in durations:
+            del self._durations[host]

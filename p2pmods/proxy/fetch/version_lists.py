@@ -44,6 +44,7 @@ from p2pmods.base.errors import (
 )
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import Mark, MarkState
+from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import module_path_prefixes
@@ -101,6 +102,16 @@ class OldAnswer:
     cause: SourceError
     version: str  # the result of a query, or the newest version in a list
     highest_known: str  # the highest version of the module on this machine, including pseudo-versions
+
+    def lowered_version(self, path: str, query_key: str, upgrades: Upgrades | None) -> str | None:
+        """Return the requirement that this answer could lower in the client's go.mod, or None.
+
+        If `upgrades` is None, that file is unknown, so any version on this machine may be the required one.
+        """
+        branch = None if query_key in (_LIST, _LATEST) else _strip_prefix(query_key)
+        if upgrades is not None:
+            return upgrades.lowered_by(path, branch, self.version)
+        return None if branch is None or self.highest_known == self.version else self.highest_known
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,21 +186,27 @@ class VersionLists:
             sources.nursery, (FetchFailed, StoreError)
         )
 
-    async def versions(self, path: str, *, cached_only: bool = False) -> VersionResponse:
-        """Answer `@v/list`.
+    async def versions(
+        self, path: str, *, cached_only: bool = False, upgrades: Upgrades | None = NO_UPGRADES
+    ) -> VersionResponse:
+        """Answer `@v/list`. An old answer is refused if it could turn the client's `upgrades` into downgrades.
 
         Raises FetchFailed, and StoreError if the index is unavailable and the upstream has no answer.
         """
         try:
-            return await self._list(path, cached_only=cached_only)
+            return await self._list(path, cached_only=cached_only, upgrades=upgrades)
         except FetchFailed as failure:
             is_not_found = failure.verdict is FailureVerdict.NOT_FOUND and not isinstance(failure, AllTooYoung)
             if is_not_found and not cached_only and self._cooldown.covers(path):
                 await self._check_parent_cooldown(path, failure)
             raise
 
-    async def _list(self, path: str, *, cached_only: bool = False) -> VersionResponse:
-        return await self._get(path, _LIST, partial(self._upstream.fetch_list, path), cached_only=cached_only)
+    async def _list(
+        self, path: str, *, cached_only: bool = False, upgrades: Upgrades | None = NO_UPGRADES
+    ) -> VersionResponse:
+        return await self._get(
+            path, _LIST, partial(self._upstream.fetch_list, path), upgrades, cached_only=cached_only
+        )
 
     async def _check_parent_cooldown(self, path: str, failure: FetchFailed) -> None:
         """Raise AllTooYoung if `path` seems to be a package in a module that the cooldown hides.
@@ -206,14 +223,20 @@ class VersionLists:
             return
 
     async def query(
-        self, path: str, query: str | None, *, cached_only: bool = False, for_go: bool = False
+        self,
+        path: str,
+        query: str | None,
+        *,
+        cached_only: bool = False,
+        for_go: bool = False,
+        upgrades: Upgrades | None = NO_UPGRADES,
     ) -> VersionResponse:
         """Answer `@v/<query>.info`, or `@latest` if `query` is None. Raises the same errors as `versions`."""
         if query is None:
             request = partial(self._upstream.fetch_latest, path, for_go=for_go)
-            return await self._get(path, _LATEST, request, cached_only=cached_only)
+            return await self._get(path, _LATEST, request, upgrades, cached_only=cached_only)
         request = partial(self._upstream.fetch_query, path, query)
-        return await self._get(path, _query_key(query), request, cached_only=cached_only)
+        return await self._get(path, _query_key(query), request, upgrades, cached_only=cached_only)
 
     async def is_package(self, path: str, query: str | None, *, cached_only: bool) -> bool:
         """Return whether `path` is a directory in an available module, and so is not a module itself.
@@ -308,21 +331,33 @@ class VersionLists:
         known = await self._find_known(path, versions)
         return latest_of(versions.intersection(known.versions))
 
-    async def _get(self, path: str, query_key: str, request: UpstreamQuery, *, cached_only: bool) -> VersionResponse:
+    async def _get(
+        self, path: str, query_key: str, request: UpstreamQuery, upgrades: Upgrades | None, *, cached_only: bool
+    ) -> VersionResponse:
         if cached_only:
             return await self._from_cache(path, query_key, [CachedOnlyMiss()], peer_versions=None)
         answer = partial(self._answer, path, query_key, request)
         is_decisive = _decides_version(query_key)
         timeout = SILENCE_TIMEOUT if is_decisive else UNRESPONSIVE_TIMEOUT
         response = await self._singleflight.get(path, (path, query_key, timeout), partial(answer, timeout))
+        if response is not None and response.old is not None and is_decisive:
+            may_reply = isinstance(response.old.cause, Unresponsive)
+            if may_reply and response.old.lowered_version(path, query_key, upgrades):
+                response = response if await is_redundant_probe(path) else None
         if response is None:  # Each client gets an attempt of its own, with the time that `go` would give it.
             response = await answer(math.inf)
             assert response is not None
-        if is_decisive or response.old is None:
+        if (old := response.old) is None:
             return response
-        if _decides_version(query_key):  # The command's other requests have shown that it is searching for a module.
-            return await self._get(path, query_key, request, cached_only=False)
-        return replace(response, body=response.readable or response.body, old=None)
+        if not _decides_version(query_key):
+            return replace(response, body=response.readable or response.body, old=None)
+        if not is_decisive:  # The command's other requests have since shown that it is searching for a module.
+            return await self._get(path, query_key, request, upgrades, cached_only=False)
+        if higher := old.lowered_version(path, query_key, upgrades):
+            summary = f"the last known answer would be a downgrade from {higher}"
+            advice = f"try again later, or request the version {old.version}"
+            raise FetchFailed(_name(path, query_key), FailureVerdict.UNAVAILABLE, [old.cause], summary, advice)
+        return response
 
     async def _answer(
         self, path: str, query_key: str, request: UpstreamQuery, timeout: float
@@ -345,7 +380,13 @@ class VersionLists:
             repeat = partial(self._from_upstream, path, query_key, request, MAX_SILENCE_TIMEOUT)
             self._abandoned.finish(path, query_key, cause.host, repeat)
         old = await trio.to_thread.run_sync(self._describe_old, path, query_key, response.body, cause)
+        if old is not None and query_key == _LIST and len(response.body) <= MAX_INLINE_PARSE_SIZE:
+            with suppress(MalformedData, FetchFailed):  # The newest version may be retracted.
+                old = replace(old, version=await resolve_latest(path, response.body, self._read_cached_mod))
         return replace(response, old=old)
+
+    async def _read_cached_mod(self, module: ModuleVersion) -> bytes:
+        return (await self._fetcher.get(FileKey(module, FileKind.MOD), cached_only=True)).body or b""
 
     def _describe_old(self, path: str, query_key: str, body: bytes, cause: SourceError) -> OldAnswer | None:
         """Return None for an empty list, after which `go` requests `@latest`. Blocks."""

@@ -29,7 +29,7 @@ import trio
 from p2pmods.base.errors import InvalidPath, NotFound
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import escape_path
-from p2pmods.sources.upstream.errors import UpstreamFailed
+from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -74,7 +74,7 @@ class PrefixSearch:
     `targets` are the `PATH[@QUERY]` arguments that the command resolves by prefix search, or None if the client is
     not an identified command. `has_fallback` is true if the command's GOPROXY has other entries besides this node.
     `is_listed` reports whether its go.sum lists a module path, at the given version unless that is None.
-    `upgrades_all` is true for `go get -u`.
+    `upgrades_all` is true for `go get -u`, and `may_downgrade` reports whether a target may lower a requirement.
     """
 
     def __init__(
@@ -84,12 +84,14 @@ class PrefixSearch:
         has_fallback: bool = False,
         upgrades_all: bool = False,
         is_listed: Callable[[str, str | None], bool] = lambda _path, _version: False,
+        may_downgrade: Callable[[], bool] = lambda: False,
     ) -> None:
+        self.may_downgrade = may_downgrade
         self.is_identified = targets is not None
         self.targets = set(map(_parse_target, targets or ()))
         self.has_fallback = has_fallback
         endpoints = {endpoint for _, endpoint in self.targets}
-        # Such a command reads version lists only to report retracted and deprecated modules.
+        # Such a command usually reads version lists only to report retracted and deprecated modules.
         self.has_fixed_versions = bool(endpoints) and LIST not in endpoints and not upgrades_all
         self._is_listed = is_listed
         self.requested: BoundedDict[tuple[str, str], float] = BoundedDict(MAX_TRACKED_REQUESTS)
@@ -193,6 +195,7 @@ class PrefixProbe:
         `request` is used to look up other prefixes that the client has not already requested from that proxy.
         """
         error: Exception | None = None
+        silent: list[ProxyStep] = []  # These get another attempt after the last step.
 
         async def stop_if_unneeded(step: ProxyStep, not_found: UpstreamFailed, waited: float) -> None:
             nonlocal error
@@ -212,9 +215,11 @@ class PrefixProbe:
             try:
                 return await self._record(step, self.path, partial(from_proxy, step))
             except UpstreamFailed as failure:
-                if isinstance(failure, NotFound) and step is not steps[-1]:
+                later = [*steps[steps.index(step) + 1 :], *silent]
+                silent.extend([step] if isinstance(failure, Unresponsive) else [])
+                if isinstance(failure, NotFound) and later:
                     await stop_if_unneeded(step, failure, 0)
-                    if steps[steps.index(step) + 1].kind == "direct":  # Starting Git can prompt for a login.
+                    if later[0].kind == "direct":  # Starting Git can prompt for a login.
                         await trio.sleep_until(self._all_arrived)
                         await stop_if_unneeded(step, failure, 0)
                     nursery.start_soon(recheck, step, failure)
@@ -233,6 +238,9 @@ class PrefixProbe:
     def needs_newest(self) -> bool:
         """See `needs_newest`. Even a command with fixed versions searches for an import that no go.mod provides."""
         if not self._search.has_fixed_versions:
+            return True
+        is_target = any(f"{target}/".startswith(f"{self.path}/") for target, _ in self._search.targets)
+        if not is_target and self._search.may_downgrade():  # The modules that require a target go down their lists.
             return True
         return not self._search.is_dependency(self.path, None) and bool(self._import_paths())
 

@@ -72,6 +72,7 @@ async def test_old_answer_never_lowers_a_requirement_but_is_used_otherwise(world
         ("get -u {}@v1.0.0", True),
         ("list -m -u all", True),
         ("get example.org/untidy@v1.0.0", True),
+        ("get example.org/base@v1.0.0", True),
         ("get {}@v1.0.0", False),
     ],
 )
@@ -90,17 +91,52 @@ async def test_only_a_command_that_needs_the_newest_version_waits_and_is_reporte
 
     world.publish()
     world.publish(ModuleVersion("example.org/untidy", "v1.0.0"), f'package p\nimport _ "{WIDGET.path}"\n'.encode())
-    directory = project(world, [] if "untidy" in line else [WIDGET])
+    required = [] if "untidy" in line else [WIDGET]
+    if "base" in line:  # Downgrading it also downgrades the module that requires it.
+        _, base = (world.publish(ModuleVersion("example.org/base", version)) for version in ("v1.0.0", "v1.1.0"))
+        mod = f"module {WIDGET.path}\nrequire {base.path} {base.version}\n".encode()
+        required = [world.publish(ModuleVersion(WIDGET.path, "v1.1.0"), mod=mod), base]
+    directory = project(world, required, go_sum="")
     async with world.node() as node:
-        await go(node, directory, f"mod download {WIDGET}")
+        await go(node, directory, f"mod download all {WIDGET}")
         with monkeypatch.context() as patch:
             patch.setattr(Upstream, "fetch_list", silent)
             await go(node, directory, line.format(WIDGET.path))
         assert (max(timeouts) == 10) if is_patient else (max(timeouts) < 5)
         warnings = [item["text"] for item in (await node.status())["verdict"]["attention"]]
-        assert any(f"old answer for {WIDGET.path}@latest (v1.0.0)" in text for text in warnings) == is_patient
+        assert any(f"old answer for {WIDGET.path}@latest (v1." in text for text in warnings) == is_patient
         await node.get(LIST)
         assert (await node.status())["old_answers"] == []
+
+
+async def test_command_keeps_waiting_if_the_old_answer_would_be_a_downgrade(world, monkeypatch):
+    fetch_list = Upstream.fetch_list
+
+    async def late(upstream, path):
+        if fail_fast_timeout() < 30:
+            raise Unresponsive("proxy", "connection timed out")
+        return await fetch_list(upstream, path)
+
+    history = []
+    for is_tagged in (True, False, True):
+        push(world, history, is_tagged=is_tagged)
+    directory = project(world, [ModuleVersion(WIDGET.path, history[1])])
+    async with world.node() as node:
+        await node.file(WIDGET, "mod")
+        monkeypatch.setattr(Upstream, "fetch_list", late)
+        await go(node, directory, f"get {WIDGET.path}@latest")
+    assert required(directory) == "v1.1.0"
+
+
+async def test_retracted_version_does_not_hide_a_downgrade(world):
+    world.publish()
+    commit = world.publish(ModuleVersion(WIDGET.path, "v1.0.1-0.20240102030405-abcdef012345"))
+    world.publish(ModuleVersion(WIDGET.path, "v1.9.0"), mod=f"module {WIDGET.path}\nretract v1.9.0\n".encode())
+    directory = project(world, [commit])
+    async with world.node() as node:
+        await go(node, directory, f"mod download {WIDGET.path}@latest {commit}")
+        world.upstream.fault("/@v/list", faults.status(503))
+        assert b"downgrade from" in (await go(node, directory, f"get {WIDGET.path}@latest", check=False)).stderr
 
 
 async def test_abandoned_query_updates_the_list(world, monkeypatch):

@@ -18,6 +18,7 @@ from p2pmods.sources.upstream.errors import Unreachable, UpstreamNotFound
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import SILENCE_TIMEOUT, HostReachability
 from p2pmods.sources.upstream.net.streams import ConnectFailed
+from p2pmods.sources.upstream.prefix_search import LIST, PrefixSearch
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
 from tests.seeds import seeds
@@ -106,6 +107,15 @@ async def test_only_the_first_command_waits_for_the_newest_version_while_the_out
     await trio.sleep(3600)
     host.back_at, host.delay = 0, 4
     assert await host.command(HAS_OLD_ANSWER) == (True, pytest.approx(4))
+
+
+async def test_prefix_probe_does_not_return_to_a_silent_proxy_if_the_next_one_has_the_module(autojump_clock):
+    host = ClientOfFickleHost()
+    host.back_at = math.inf
+    both, package = upstream(f"{URL}|{OTHER_URL}", host), f"{WIDGET.path}/missing"
+    probing = PrefixSearch([package]).probing(package, LIST, None, is_package=None)
+    with client_waits(), probing, trio.fail_after(11), pytest.raises(UpstreamNotFound):
+        await both.fetch_list(package)
 
 
 @pytest.mark.parametrize("timeout", [HAS_OLD_ANSWER, HAS_NOTHING])
