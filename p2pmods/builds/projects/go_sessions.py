@@ -297,7 +297,7 @@ class GoSessions:
         session.prefix_search = PrefixSearch(
             targets,
             has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
-            upgrades_all=command.flags.get("u", "false") != "false",
+            upgrades_all=command.upgrades_all,
             is_listed=partial(_is_listed, ref(session)),
             may_downgrade=partial(_may_downgrade, ref(session)),
         )
@@ -510,10 +510,10 @@ def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
 
 def _read_upgrades(command: GoCommand, files: GoFiles) -> Upgrades | None:
     """Return what a `go get` command may change, or None if its project is unreadable. This may block."""
-    if not any("@" in target for target in command.targets):
+    if not command.upgrades_all and not any("@" in target for target in command.targets):
         return NO_UPGRADES
     with suppress(P2pmodsError, OSError):
-        return Upgrades.of(command.targets, files.read(MAX_GO_MOD_BYTES))
+        return Upgrades.of(command.targets, files.read(MAX_GO_MOD_BYTES), upgrades_all=command.upgrades_all)
     return None
 
 

@@ -81,6 +81,11 @@ class GoCommand:
         return self.flags.get(flag) in ("", "1", "t", "T", "true", "TRUE", "True")
 
     @property
+    def upgrades_all(self) -> bool:
+        """Whether the command has `-u` or `-u=patch`."""
+        return self.flags.get("u", "false") != "false"
+
+    @property
     def loads_project(self) -> bool:
         """Whether the command loads the project's dependencies, rather than only the modules that it names."""
         is_about_modules = self.name == "mod download" or (self.name == "list" and "m" in self.flags)

@@ -25,13 +25,14 @@ class Upgrades:
 
     targets: tuple[str, ...]
     current: Mapping[str, str]
+    upgrades_all: bool = False  # the command has the flag `-u`
 
     @classmethod
-    def of(cls, targets: Iterable[str], project: Project) -> Upgrades:
+    def of(cls, targets: Iterable[str], project: Project, *, upgrades_all: bool) -> Upgrades:
         """A module that go.mod does not list is assumed to have its highest version in go.sum."""
         listed = sorted((module for module, _ in project.sums.modules), key=lambda module: sort_key(module.version))
         required = [module for mod in project.mods for module in mod.requires]
-        return cls(tuple(targets), {module.path: module.version for module in (*listed, *required)})
+        return cls(tuple(targets), {module.path: module.version for module in (*listed, *required)}, upgrades_all)
 
     @property
     def may_downgrade(self) -> bool:
@@ -42,6 +43,12 @@ class Upgrades:
             if any(not is_valid(query) or compare(query, version) < 0 for version in versions):
                 return True
         return False
+
+    def is_optional(self, path: str) -> bool:
+        """Return whether only `-u` upgrades this module, so that it keeps its version if it is not found."""
+        patterns = (target.partition("@")[0] for target in self.targets)
+        is_named = any(_may_match(pattern, path) for pattern in patterns)
+        return self.upgrades_all and path in self.current and not is_named
 
     def lowered_by(self, path: str, branch: str | None, version: str) -> str | None:
         """Return the current version of module `path` if the command would lower it to `version`, or else None.

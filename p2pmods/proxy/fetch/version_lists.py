@@ -64,7 +64,7 @@ from p2pmods.proxy.ingest.fetch_result import (
     FetchResult,
     failure_verdict,
 )
-from p2pmods.sources.upstream.errors import Unresponsive
+from p2pmods.sources.upstream.errors import UnknownHost, Unreachable, Unresponsive, UpstreamFailed
 from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
 from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe, needs_newest
 from p2pmods.store.datadir import fs
@@ -353,11 +353,24 @@ class VersionLists:
             return replace(response, body=response.readable or response.body, old=None)
         if not is_decisive:  # The command's other requests have since shown that it is searching for a module.
             return await self._get(path, query_key, request, upgrades, cached_only=False)
+        if upgrades is not None and upgrades.is_optional(path) and await self._skips_upgrade(path, old):
+            raise FetchFailed(_name(path, query_key), FailureVerdict.NOT_FOUND, [old.cause])
         if higher := old.lowered_version(path, query_key, upgrades):
             summary = f"the last known answer would be a downgrade from {higher}"
             advice = f"try again later, or request the version {old.version}"
             raise FetchFailed(_name(path, query_key), FailureVerdict.UNAVAILABLE, [old.cause], summary, advice)
         return response
+
+    async def _skips_upgrade(self, path: str, old: OldAnswer) -> bool:
+        """Return whether `go get -u` should keep the module's version, as it does if it cannot find the repository.
+
+        If the repository may not exist at all, the team's versions take its place, provided that they are complete.
+        """
+        cause = old.cause
+        if not isinstance(cause, UpstreamFailed) or not cause.is_skippable:
+            return False
+        is_host_down = isinstance(cause, Unreachable) and not isinstance(cause, UnknownHost)
+        return is_host_down or await self._newest_complete(path) != old.version
 
     async def _answer(
         self, path: str, query_key: str, request: UpstreamQuery, timeout: float

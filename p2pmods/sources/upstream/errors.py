@@ -81,6 +81,10 @@ class Unresponsive(Unreachable):
         return self
 
 
+class UnknownHost(Unreachable):
+    """`go` could not resolve the host in a module's path. A module that is only published needs no real host."""
+
+
 class CaptivePortal(Unreachable):
     """The response was a web page instead of the file, probably the login page of a captive portal."""
 

@@ -15,6 +15,7 @@ from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.goproxy_list import Upstream
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.prefix_search import MAX_ARRIVAL_DELAY
+from p2pmods.sources.upstream.vcs.errors import classify_error
 from p2pmods.testing import upstream_faults as faults
 from tests.node.api.test_go_sessions import go, project
 from tests.polling import wait_until
@@ -126,6 +127,28 @@ async def test_command_keeps_waiting_if_the_old_answer_would_be_a_downgrade(worl
         monkeypatch.setattr(Upstream, "fetch_list", late)
         await go(node, directory, f"get {WIDGET.path}@latest")
     assert required(directory) == "v1.1.0"
+
+
+@pytest.mark.parametrize(
+    ("reason", "kind", "expected"),
+    [
+        ("dial tcp 127.0.0.1:443: connect: connection refused", "zip", "v1.0.0"),
+        ("dial tcp: lookup example.org: no such host", "mod", "v1.0.0"),
+        ("dial tcp: lookup example.org: no such host", "zip", "v1.1.0"),
+    ],
+)
+async def test_upgrade_of_everything_succeeds_without_the_repository(world, monkeypatch, reason, kind, expected):
+    async def fail(_upstream, path):
+        raise classify_error(f'unrecognized import path "{path}": https fetch: {reason}', "/nowhere")
+
+    directory = project(world, [world.publish()])
+    newer = world.publish(ModuleVersion(WIDGET.path, "v1.1.0"))
+    async with world.node() as node:
+        await node.file(newer, "mod")
+        await node.file(newer, kind)
+        monkeypatch.setattr(Upstream, "fetch_list", fail)
+        await go(node, directory, "get -u ./...")
+    assert required(directory) == expected
 
 
 async def test_retracted_version_does_not_hide_a_downgrade(world):

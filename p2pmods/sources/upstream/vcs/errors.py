@@ -22,6 +22,7 @@ from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.go.gomod.patterns import PathMatcher, Patterns
 from p2pmods.sources.upstream.errors import (
+    UnknownHost,
     Unreachable,
     UpstreamFailed,
     UpstreamNotFound,
@@ -206,13 +207,15 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     if advice and _NO_LOGIN.search(text):
         kind = UpstreamNotFound  # Hosts ask an anonymous client to log in to any repository that does not exist.
     # `go` must not take an outage for a missing version. But it does skip a path whose host it cannot ask for the
-    # repository, so that `go list -m -u all` works without that host.
+    # repository, so that `go get -u` works without that host.
     is_skippable = (_GO_GET_FAILURE if kind is Unreachable else _SKIPPABLE).search(text) is not None
     return kind(SOURCE, message, advice=advice, is_skippable=is_skippable)
 
 
 def _error_class(text: str) -> type[UpstreamFailed]:
     if go_get := _GO_GET_FAILURE.search(text):
+        if not go_get["status"] and "dial tcp: lookup " in text:
+            return UnknownHost
         # The host has responded, so it is not unreachable, whatever the body says.
         if go_get["status"] in ("404", "410"):
             return UpstreamNotFound
