@@ -7,6 +7,7 @@ import re
 import resource
 import shlex
 import shutil
+import subprocess
 import tempfile
 import time
 from dataclasses import dataclass
@@ -90,7 +91,7 @@ class Outage:
                 self._claims.append(Claim(member, directory, command, is_ready, int(copies or 0)))
         for member in self._site.members:
             with member.host.paused():
-                member.host.run("cp", "-a", str(member.directory), str(_saved_disk(member)))
+                subprocess.run(["cp", "-a", member.directory, _saved_disk(member)], check=True)
 
     def repeat_on_members(self, attempts: Sequence[tuple[Workstation, Run]]) -> None:
         for member, run in attempts:

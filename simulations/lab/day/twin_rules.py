@@ -117,8 +117,11 @@ def _result_lines(pair: Pair, outcome: Outcome) -> list[str]:
 def _exception(pair: Pair, trouble: Trouble) -> str:
     """Return the exception that permits a difference, or "".
 
-    Silence and a replacement permit an old answer about the modules that they affect, but no failure or downgrade.
+    Silence and a replacement permit an old answer about the modules that they affect, but no downgrade. A failure
+    is permitted only if `go` ends the command without a request to any proxy.
     """
+    if pair.member.status and _is_hidden_by_replacement(pair):
+        return REPLACED
     if pair.member.status:
         return SLASH if _is_refused_for_slash(pair) else ""
     if not _OPEN_QUERY.search(pair.line) or any(_downgrades(pair)):
@@ -130,6 +133,13 @@ def _exception(pair: Pair, trouble: Trouble) -> str:
     servers = {Server.GIT if module.startswith(PRIVATE_PATTERN) else Server.PROXY for module in unexplained}
     has_waited = trouble.kind is Kind.GAP and min(trouble.seconds, pair.member.seconds) >= SILENCE_TIMEOUT
     return SILENT_HOST if has_waited and servers == {trouble.server} else ""
+
+
+def _is_hidden_by_replacement(pair: Pair) -> bool:
+    """Return whether `go` looked for a nested module only in the replacement of the module around it."""
+    found = re.search(r"module (\S+)@\w+ found \(.*replaced by .*does not contain package \1/", pair.member.output)
+    replaced = _LOCAL_REPLACEMENT.findall(pair.before.get("go.mod", ""))
+    return found is not None and found[1] in replaced and pair.member.files == pair.before
 
 
 def _is_refused_for_slash(pair: Pair) -> bool:

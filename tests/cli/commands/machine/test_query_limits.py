@@ -105,6 +105,19 @@ async def test_patch_upgrades_and_replaced_modules_work_as_setup_advises(ann: De
     assert ann.leaks() == []
 
 
+async def test_module_nested_in_a_replaced_one_is_found_as_the_manual_advises(ann: Developer) -> None:
+    await ann.machine.set_up("team", "create", "office", "--private", LIB)
+    (ann.repository / "api").mkdir()
+    (ann.repository / "api" / "go.mod").write_text(f"module {LIB}/api\n")
+    (ann.repository / "api" / "api.go").write_text("package api\n")
+    git(ann.repository, "add", ".")
+    git(ann.repository, "commit", "-qm", "api")
+    await ann.shell(f"go mod edit -replace {LIB}={ann.repository}")
+    await ann.shell(f"""echo 'import _ "{LIB}/api"' >>project.go""")
+    assert "does not contain package" in await ann.shell("GOPROXY=http://127.0.0.1:9 go mod tidy", status=1)
+    assert f"found {LIB}/api" in await ann.shell("GONOPROXY=$(go env GOPRIVATE) go mod tidy")
+
+
 async def test_tidy_does_not_reveal_the_parent_of_a_pattern_that_ends_in_a_wildcard(ann: Developer) -> None:
     await ann.machine.set_up("team", "create", "office", "--private", "github.com/corp/*")
     assert f"found {LIB}" in await ann.shell("go mod tidy")
