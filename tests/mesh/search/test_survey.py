@@ -18,6 +18,7 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.survey_messages import Survey, SurveyAck, SurveyAnswer
 from p2pmods.protocol.wire.codec import encode
+from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from tests.builds.projects.samples import add_project, make_quick
 from tests.builds.replication import test_team
 from tests.mesh.hostile_peer import never_responding
@@ -66,7 +67,7 @@ async def test_teammates_are_checked_when_an_outage_begins(world, cluster):
     ann = await start(cluster, "ann")
     bob = await start_behind(cluster, "bob", ann)
     team_mesh(ann).links._handlers[WhichByHash] = never_responding
-    bob.node.upstream._reachability.mark_unresponsive("route git.example.com:22", started=trio.current_time())
+    bob.node.upstream.reachability.mark_unresponsive("route git.example.com:22", started=trio.current_time())
     await wait_until(lambda: ann.node_id not in team_mesh(bob).holders.online())
 
 
@@ -80,7 +81,7 @@ async def test_info_request_goes_to_no_home_first_during_an_outage(world, cluste
         asked.append(key)
 
     monkeypatch.setattr("p2pmods.proxy.fetch.peers.client.PeerFetcher.metadata", ask_home)
-    monkeypatch.setattr(type(bob.node.upstream), "is_unreachable", True)
+    monkeypatch.setattr(type(bob.node.upstream), "state", UpstreamState.UNREACHABLE)
     assert (await bob.file(WIDGET, "info")).status_code == 200
     assert not asked
 

@@ -143,7 +143,7 @@ async def test_member_that_is_revoked_while_it_connects_gets_no_secret(
     offer, offered = CatchUpServer._offer, trio.Event()
 
     async def revoke_and_offer(server: CatchUpServer, node: str) -> None:
-        del server._roster.members[node]  # as a rotation does
+        server._roster.members.pop(node, None)  # As a rotation does. The member may have two connections.
         await offer(server, node)
         offered.set()
 
