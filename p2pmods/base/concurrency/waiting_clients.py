@@ -37,6 +37,7 @@ class Waiters:
         self._clients = 0
         self._deadlines: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
         self._dependencies: list[Waiters] = []  # the work that this work is waiting for
+        self._sleepers: list[trio.CancelScope] = []  # the blocks under `until_client_waits`
 
     @property
     def has_clients(self) -> bool:
@@ -67,6 +68,8 @@ class Waiters:
         if self.has_clients != had_clients:
             for scope, deadline in self._deadlines.items():
                 scope.deadline = math.inf if self.has_clients else deadline
+            for sleeper in self._sleepers:
+                sleeper.cancel()
         for dependency in self._dependencies:
             dependency._add_clients(delta)
 
@@ -124,6 +127,26 @@ def waiting_client_check() -> Callable[[], bool]:
     """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
     waiters = current_context().waiters
     return lambda: waiters is not None and waiters.has_clients
+
+
+@contextmanager
+def until_client_waits() -> Iterator[None]:
+    """Cancel the block as soon as a client is waiting for the calling task's work."""
+    waiters = current_waiters() or Waiters()
+    with trio.CancelScope() as scope:
+        if waiters.has_clients:
+            scope.cancel()
+        waiters._sleepers.append(scope)
+        try:
+            yield
+        finally:
+            waiters._sleepers.remove(scope)
+
+
+async def wait_for_client() -> None:
+    """Return as soon as a client is waiting for the calling task's work."""
+    with until_client_waits():
+        await trio.sleep_forever()
 
 
 @contextmanager
