@@ -10,6 +10,9 @@ that work's count, and in turn to any work that this one waits for.
 
 A block under `timeout_unless_client_waits` has no deadline while the count is positive. If there is no client, or
 once the last one has disconnected, the original deadline applies.
+
+Work can also be *needed* before a client waits for it, or by a client on another machine (`needed_while`). It then
+keeps its deadlines, but does not give way to other downloads.
 """
 
 from __future__ import annotations
@@ -37,11 +40,16 @@ class Waiters:
         self._clients = 0
         self._deadlines: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
         self._dependencies: list[Waiters] = []  # the work that this work is waiting for
+        self._reasons: list[Callable[[], bool]] = []  # each reports whether someone needs this work
         self._sleepers: list[trio.CancelScope] = []  # the blocks under `until_client_waits`
 
     @property
     def has_clients(self) -> bool:
         return self._clients > 0
+
+    def is_needed(self) -> bool:
+        """Return whether a command depends on this work, even if it is not a waiting client."""
+        return self.has_clients or any(reason() for reason in self._reasons)
 
     def attach_current_task(self) -> None:
         """Assign the calling task, and the tasks that it starts, to this work."""
@@ -55,11 +63,13 @@ class Waiters:
             yield
             return
         caller._dependencies.append(self)
+        self._reasons.append(caller.is_needed)
         self._add_clients(+caller._clients)
         try:
             yield
         finally:
             caller._dependencies.remove(self)
+            self._reasons.remove(caller.is_needed)
             self._add_clients(-caller._clients)
 
     def _add_clients(self, delta: int) -> None:
@@ -127,6 +137,17 @@ def waiting_client_check() -> Callable[[], bool]:
     """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
     waiters = current_context().waiters
     return lambda: waiters is not None and waiters.has_clients
+
+
+@contextmanager
+def needed_while(is_needed: Callable[[], bool]) -> Iterator[None]:
+    """Within the block, count the calling task's work as needed whenever `is_needed()` is true."""
+    waiters = current_waiters() or Waiters()
+    waiters._reasons.append(is_needed)
+    try:
+        yield
+    finally:
+        waiters._reasons.remove(is_needed)
 
 
 @contextmanager
