@@ -9,6 +9,7 @@ README.md explains the results. Start with `__main__.py`, which lists the parts 
 - `link`: `link_throughput.py`, which runs `link_peer.py`.
 - `mesh`, `peer`: `mesh_overhead.py`.
 - `held`: `large_cache.py`, which runs `event_loop_pauses.py`.
+- `everyday`: the package `everyday`.
 - `far`: `remote_downloads.py` and `remote_upstream.py`.
 - `bucket`, `https`: `bucket.py` and `https_clients.py`, with `team_server.py` and `minio.py`.
 

@@ -17,6 +17,9 @@ from p2pmods.base.errors import P2pmodsError
 from simulations.bench.bucket import bucket_rows
 from simulations.bench.children import BenchFailed
 from simulations.bench.downloads import cold_rows, cold_run, warm_rows
+from simulations.bench.everyday.cases import CASES as EVERYDAY_CASES
+from simulations.bench.everyday.results import Result, format_results
+from simulations.bench.everyday.runner import everyday_results
 from simulations.bench.graphs import KNOWN_GRAPHS, built_in_upstream, fetch_graph
 from simulations.bench.hashing import hash_rows
 from simulations.bench.https_clients import https_rows
@@ -25,7 +28,7 @@ from simulations.bench.link_throughput import link_rows
 from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm_mesh_row
 from simulations.bench.plan import FULL, QUICK
 from simulations.bench.remote_downloads import far_rows, format_far
-from simulations.bench.remote_upstream import DEFAULT_CACHE, TOOLS
+from simulations.bench.remote_upstream import DEFAULT_CACHE
 from simulations.bench.repository import repository_rows
 from simulations.bench.serving import huge_rows, small_rows, zip_rows
 from simulations.bench.startup import start_rows
@@ -33,7 +36,7 @@ from simulations.bench.table import Row, format_table
 from simulations.bench.team_server import caddy_mirror
 from simulations.bench.upgrade_mirrors import KNOWN_UPGRADES, huge_upgrade, project_upgrade
 from simulations.bench.upgrades import CASES, FETCHED_CASE, MEMORY_CASE, fetched_rows, memory_rows, upgrade_rows
-from simulations.bench.workspace import Workspace, build_tool, open_workspace, users_proxy
+from simulations.bench.workspace import Workspace, open_workspace, users_proxy
 from simulations.lab.netns import unavailable_reason
 
 if TYPE_CHECKING:
@@ -47,17 +50,22 @@ if TYPE_CHECKING:
 DEFAULT_PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge")
 # The parts that measure a team server, in network namespaces.
 SERVER_PARTS: Final = ("bucket", "https")
-PARTS: Final = (*DEFAULT_PARTS, "held", "far", "upgrade", "repository", *SERVER_PARTS)
+PARTS: Final = (*DEFAULT_PARTS, "held", "everyday", "far", "upgrade", "repository", *SERVER_PARTS)
 # The parts that download a project's dependencies.
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 # The parts that always use the built-in upstream.
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
 UPGRADE_CASES: Final = (*CASES, FETCHED_CASE, MEMORY_CASE)
+ALL_CASES: Final = (*UPGRADE_CASES, *EVERYDAY_CASES)
 
 
 def main(arguments: list[str]) -> int:
     """Run the benchmarks. Return 0 if everything was measured, whatever the results, and 1 if not."""
-    options = _parser().parse_args(arguments)
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    for part, cases in {"upgrade": UPGRADE_CASES, "everyday": tuple(EVERYDAY_CASES)}.items():
+        if part in options.only and set(cases).isdisjoint(options.cases):
+            parser.error(f"--cases has no case of `{part}` (choose from {', '.join(cases)})")
     # Unwind normally, so that child processes and directories are cleaned up.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     started = time.monotonic()
@@ -68,6 +76,7 @@ def main(arguments: list[str]) -> int:
             rows = _measure(workspace, options) + _measure_server(workspace, options)
             rows += _measure_upgrades(workspace, options) if "upgrade" in options.only else []
             far = _measure_far(workspace, options) if "far" in options.only else []
+            everyday = _measure_everyday(workspace, options) if "everyday" in options.only else []
     except (BenchFailed, P2pmodsError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
@@ -78,12 +87,16 @@ def main(arguments: list[str]) -> int:
         print(format_table(rows))
     if far:
         print(format_far(far))
+    if everyday:
+        print(format_results(everyday))
     print("  ".join(f"{name} {value}" for name, value in info.items()))
     if options.json:
         document = {**info, "quick": options.quick, "rows": [row.as_json() for row in rows]}
         document["far"] = [row.as_json() for row in far]
+        document["everyday"] = [result.as_json() for result in everyday]
         options.json.write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
-    return 1 if any(row.failed for row in rows) or any(row.failures for row in far) else 0
+    has_failures = any(row.failures for row in far) or any(result.failures for result in everyday)
+    return 1 if has_failures or any(row.failed for row in rows) else 0
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -105,7 +118,7 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         default=DEFAULT_CACHE,
         metavar="DIR",
-        help="keep the modules for `upgrade`, `bucket` and `https` in DIR (default: %(default)s)",
+        help="keep the modules for `everyday`, `upgrade`, `bucket` and `https` in DIR (default: %(default)s)",
     )
     parser.add_argument(
         "--peer-proxy",
@@ -131,17 +144,24 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--cases",
-        type=partial(_choices, UPGRADE_CASES),
-        default=UPGRADE_CASES,
+        type=partial(_choices, ALL_CASES),
+        default=ALL_CASES,
         metavar="CASE,…",
-        help=f"run only these cases of `upgrade`: {', '.join(UPGRADE_CASES)} (default: all)",
+        help=f"run only these cases of `upgrade`: {', '.join(UPGRADE_CASES)}; "
+        f"or of `everyday`: {', '.join(EVERYDAY_CASES)} (default: all)",
+    )
+    parser.add_argument(
+        "--other", type=Path, metavar="DIR", help="also measure the node of the checkout DIR, in `everyday`"
+    )
+    parser.add_argument(
+        "--logs", type=Path, metavar="DIR", help="keep the logs of the upstream and the nodes in DIR, in `everyday`"
     )
     parser.add_argument(
         "--rounds",
         type=int,
         choices=range(1, 10),
         metavar="N",
-        help="run N rounds of `upgrade`, `bucket` and `https`, and at most N of `far`",
+        help="run N rounds of `everyday`, `upgrade`, `bucket` and `https`, and at most N of `far`",
     )
     return parser
 
@@ -156,7 +176,7 @@ def _choices(known: tuple[str, ...], text: str) -> tuple[str, ...]:
 
 def _measure(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
     only: frozenset[str] = frozenset(options.only)
-    if not only - {"far", "upgrade", *SERVER_PARTS}:
+    if not only - {"everyday", "far", "upgrade", *SERVER_PARTS}:
         return []
     if options.quick:
         with built_in_upstream(workspace) as built_in:
@@ -171,6 +191,16 @@ def _measure(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
         with built_in_upstream(workspace) as built_in:  # Started only now, because it uses a lot of memory.
             rows += _built_in_rows(workspace, built_in, only)
     return rows
+
+
+def _measure_everyday(workspace: Workspace, options: argparse.Namespace) -> list[Result]:
+    if reason := unavailable_reason():
+        raise BenchFailed(reason)
+    if options.other and not (options.other / "p2pmods/__main__.py").is_file():
+        raise BenchFailed(f"{options.other} is not a checkout of p2pmods")
+    cases = {name: EVERYDAY_CASES[name] for name in options.cases if name in EVERYDAY_CASES}
+    proxy = users_proxy(workspace.go, os.environ, options.upstream)
+    return everyday_results(workspace, cases, proxy, options.cache, other=options.other, logs=options.logs)
 
 
 def _measure_far(workspace: Workspace, options: argparse.Namespace) -> list[FarRow]:
@@ -199,8 +229,6 @@ def _measure_server(workspace: Workspace, options: argparse.Namespace) -> list[R
 def _measure_upgrades(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
     if reason := unavailable_reason():
         raise BenchFailed(reason)
-    for tool in TOOLS:
-        build_tool(workspace, tool)
     rows = []
     cases = [case for case in options.cases if case in CASES]
     if cases or FETCHED_CASE in options.cases:

@@ -28,7 +28,7 @@ def hash_rows(workspace: Workspace) -> list[Row]:
         raise BenchFailed("the cache has no zips: the cold download did not run")
     rounds: list[tuple[float, ...]] = []
     arguments = [workspace.tool("gohash")]
-    with Child(arguments, directory=ROOT, environ=workspace.environ(), deadline=HASH_TIMEOUT) as go:
+    with Child(arguments, directory=ROOT, environ=workspace.tool_environ(), deadline=HASH_TIMEOUT) as go:
         for path in zips:
             _time_hashes(go, path)  # Not counted: this fills the page cache.
         for _ in range(workspace.plan.hash_rounds):

@@ -36,6 +36,7 @@ class BenchPlan:
     bucket_versions: int = 100_000  # Module versions in the large bucket.
     server_rounds: int = 3  # For `bucket` and `https`.
     upgrade_rounds: int = 5
+    everyday_rounds: int = 5
     far: tuple[Distance, ...] = (
         Distance(0, 500, rounds=5),
         Distance(20, 500, rounds=5),
@@ -47,7 +48,7 @@ class BenchPlan:
     def with_rounds(self, rounds: int) -> BenchPlan:
         """Return this plan with another number of rounds for the benchmarks that run in network namespaces."""
         far = tuple(replace(distance, rounds=min(rounds, distance.rounds)) for distance in self.far)
-        return replace(self, server_rounds=rounds, upgrade_rounds=rounds, far=far)
+        return replace(self, server_rounds=rounds, upgrade_rounds=rounds, everyday_rounds=rounds, far=far)
 
 
 FULL: Final = BenchPlan(
@@ -70,5 +71,6 @@ QUICK: Final = BenchPlan(
     bucket_versions=1_000,
     server_rounds=1,
     upgrade_rounds=1,
+    everyday_rounds=1,
     far=(Distance(20, 500, rounds=1),),
 )

@@ -14,6 +14,7 @@ class ProcessUsage:
     cpu: float
     resident: int
     peak: int
+    children_cpu: float  # CPU seconds of the children that it has waited for.
 
 
 def read_usage(pid: int) -> ProcessUsage | None:
@@ -30,9 +31,9 @@ def read_usage(pid: int) -> ProcessUsage | None:
 def parse_usage(stat: str, status: str, ticks_per_second: int) -> ProcessUsage | None:
     """Parse the text of /proc/PID/stat and /proc/PID/status. Return None for a zombie, which has no memory."""
     after_name = stat.rpartition(")")[2].split()  # The name may contain spaces and parentheses.
-    user, system = int(after_name[11]), int(after_name[12])  # utime and stime, fields 14 and 15 in proc(5).
+    user, system, *children = map(int, after_name[11:15])  # Fields 14 to 17 in proc(5).
     sizes = dict(line.split(":", 1) for line in status.splitlines() if ":" in line)
     if "VmRSS" not in sizes or "VmHWM" not in sizes:
         return None
     resident, peak = (int(sizes[name].split()[0]) * 1024 for name in ("VmRSS", "VmHWM"))
-    return ProcessUsage((user + system) / ticks_per_second, resident, peak)
+    return ProcessUsage((user + system) / ticks_per_second, resident, peak, sum(children) / ticks_per_second)

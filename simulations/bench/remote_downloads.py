@@ -22,9 +22,9 @@ from p2pmods.base.errors import P2pmodsError
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.graphs import download
 from simulations.bench.nodes import POLL_INTERVAL, running_node
-from simulations.bench.remote_upstream import TOOLS, URL, copy_upstream, far_upstream
+from simulations.bench.remote_upstream import URL, copy_upstream, far_upstream
 from simulations.bench.table import align, format_amount
-from simulations.bench.workspace import ROOT, Proxy, build_tool, python
+from simulations.bench.workspace import ROOT, Proxy, python
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -90,8 +90,6 @@ def far_rows(workspace: Workspace, graphs: Sequence[Graph], proxy: Proxy, others
     Everything is copied from `proxy` once. `others` are commands that start other proxies. Each round covers all
     combinations, and one failure does not stop the rest.
     """
-    for name in TOOLS:
-        build_tool(workspace, name)
     copies = {graph.name: copy_upstream(workspace, [graph], proxy, has_all_zips=bool(others)) for graph in graphs}
     modes: dict[str, _Mode] = {DIRECT: _direct, NODE: _through_node, RUN: _through_run}
     modes |= {proxy_name(command): partial(_through_other, command) for command in others}

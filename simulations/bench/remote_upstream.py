@@ -21,6 +21,7 @@ import trustme
 
 from simulations.bench.children import Child
 from simulations.bench.graphs import KNOWN_GRAPHS, Graph, fetch_graph
+from simulations.bench.request_log import read_events
 from simulations.bench.workspace import ROOT, Proxy
 from simulations.lab.netns import COMMAND_TIMEOUT, UPSTREAM, Host, in_namespace, network_namespaces
 
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Workspace
 
 URL: Final = f"https://{UPSTREAM}"
-TOOLS: Final = ("gonetem", "gomodserver")
 TOOL_TIMEOUT: Final = 3600.0  # Seconds that the tools may run.
 FAR_BUCKET: Final = "10.80.0.9"
 DEFAULT_CACHE: Final = Path(tempfile.gettempdir()) / "p2pmods-lab-cache"
@@ -107,11 +107,8 @@ def far_upstream(
     loopback. `flags` are passed to `gomodserver`.
     """
     client, server = _host("near", _CLIENT), _host("far", UPSTREAM)
-    authority, log = workspace.disk / "authority.pem", workspace.disk / _REQUEST_LOG
-    issuer = trustme.CA()
-    issuer.cert_pem.write_to_path(str(authority))
-    issued = issuer.issue_cert(UPSTREAM, FAR_BUCKET, "127.0.0.1")
-    issued.private_key_and_cert_chain_pem.write_to_path(str(certificate(workspace)))
+    authority = issue_certificate(workspace, UPSTREAM, FAR_BUCKET, "127.0.0.1")
+    log = workspace.disk / _REQUEST_LOG
     log.unlink(missing_ok=True)
     serving = ("-dir", str(modules), "-tls", str(certificate(workspace)), "-listen", f"{UPSTREAM}:443")
     with (
@@ -131,14 +128,23 @@ def far_bucket_host(workspace: Workspace, distance: Distance) -> Iterator[Host]:
         yield server
 
 
+def issue_certificate(workspace: Workspace, *hosts: str) -> Path:
+    """Write `certificate(workspace)` for these hosts, and return the PEM file of its new authority."""
+    issuer, authority = trustme.CA(), workspace.disk / "authority.pem"
+    issuer.cert_pem.write_to_path(str(authority))
+    issuer.issue_cert(*hosts).private_key_and_cert_chain_pem.write_to_path(str(certificate(workspace)))
+    return authority
+
+
 def certificate(workspace: Workspace) -> Path:
-    """Return the PEM file with the key and the certificate of the servers within `far_upstream`."""
+    """Return the PEM file with the key and the certificate of the benchmark's servers."""
     return workspace.disk / "server.pem"
 
 
 def upstream_requests(workspace: Workspace) -> Counter[str]:
     """Return how often the upstream of `far_upstream` has received each `GET PATH` and `PROBE PATH`."""
-    return Counter((workspace.disk / _REQUEST_LOG).read_text().splitlines())
+    events = read_events(workspace.disk / _REQUEST_LOG)
+    return Counter(f"{event.kind} {event.path}" for event in events if event.is_request)
 
 
 def upstream_bytes() -> int:
@@ -178,6 +184,6 @@ def _link(workspace: Workspace, client: Host, server: Host, distance: Distance) 
 def running_tool(workspace: Workspace, host: Host, tool: str, *arguments: str) -> Iterator[None]:
     """Run one of the Go tools on `host` for the duration of the block, once it has printed `ready`."""
     command = host.command(workspace.tool(tool), *arguments)
-    with Child(command, directory=ROOT, environ=workspace.environ(), deadline=TOOL_TIMEOUT) as child:
+    with Child(command, directory=ROOT, environ=workspace.tool_environ(), deadline=TOOL_TIMEOUT) as child:
         child.read_line("ready")
         yield

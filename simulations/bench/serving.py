@@ -116,7 +116,7 @@ def huge_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
 def file_server(workspace: Workspace, directory: Path, *flags: str) -> Iterator[BenchServer]:
     """Run Go's net/http file server on `directory`."""
     arguments = [workspace.tool("gofileserver"), "-dir", str(directory), *flags]
-    environ, cores = workspace.environ(), workspace.server_cores
+    environ, cores = workspace.tool_environ(), workspace.server_cores
     with Child(arguments, directory=ROOT, environ=environ, deadline=SERVER_TIMEOUT, cores=cores) as child:
         yield BenchServer(child.read_line("ready "), child)
 
@@ -166,7 +166,7 @@ def _load(
 ) -> dict[str, float]:
     command = [workspace.tool("goload"), *arguments, *(server.url + target for target in targets)]
     deadline = workspace.plan.load_seconds + 60
-    environ, cores = workspace.environ(GOLOAD_TOKEN=server.token), workspace.load_cores
+    environ, cores = workspace.tool_environ(GOLOAD_TOKEN=server.token), workspace.load_cores
     with Child(command, directory=ROOT, environ=environ, deadline=deadline, cores=cores) as child:
         result: dict[str, float] = json.loads(child.finish())
     return result

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.go.gomod.module import ModuleVersion
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.graphs import Graph
-from simulations.bench.remote_upstream import TOOLS, cached_mirror, certificate
+from simulations.bench.remote_upstream import cached_mirror, certificate
 from simulations.bench.upstream import go_mod
-from simulations.bench.workspace import build_tool, users_proxy
+from simulations.bench.workspace import users_proxy
 from simulations.lab.machines import wait_until
 
 if TYPE_CHECKING:
@@ -50,8 +50,6 @@ SUBSET: Final = (
 
 def caddy_mirror(workspace: Workspace, upstream: str | None, cache: Path) -> Mirror:
     """Return the mirror of Caddy's modules, and build the tools that serve it."""
-    for name in TOOLS:
-        build_tool(workspace, name)
     return cached_mirror(workspace, "caddy", users_proxy(workspace.go, os.environ, upstream), cache)
 
 

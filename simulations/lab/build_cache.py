@@ -21,7 +21,7 @@ from p2pmods.config.build_cache_switch import enable
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import running_tool
-from simulations.bench.workspace import build_tool, open_workspace
+from simulations.bench.workspace import open_workspace
 from simulations.lab.flash_crowd import LOCAL_URL, SETTLE_DELAY, common_flags
 from simulations.lab.machines import PROCESS_TIMEOUT, SECRET, UPSTREAM_URL, control, wait_until
 
@@ -106,7 +106,6 @@ class Builder:
 def with_latency(lab: Lab, round_trip: float) -> Iterator[None]:
     """Delay the traffic between the first two machines, so that a round trip takes `round_trip` milliseconds."""
     with open_workspace(FULL) as workspace:
-        build_tool(workspace, "gonetem")
         wire = "-delay", f"{round_trip / 2}ms", "-mbit", str(lab.lan_mbit), "near", "far"
         with running_tool(workspace, lab.router, "gonetem", *wire):
             lab.route_through(("near", "far"))

@@ -1,10 +1,13 @@
 // Command gomodserver serves a directory in the layout of go's module cache as a module proxy with checksum database.
 //
-//	gomodserver -dir DIR -tls FILE.pem -listen HOST:PORT [-log FILE] [-ignore-ranges] [-redirect]
+//	gomodserver -dir DIR -tls FILE.pem -listen HOST:PORT [-log FILE] [-git DIR] [-ignore-ranges] [-redirect]
 //
 // It serves HTTPS and offers HTTP/2, as public proxies do, and prints "ready" once it is listening. A tile is served at
 // any width up to the stored one, because the width that a client requests depends on its tree head. With -log,
-// it appends a line for each request to FILE: GET, or PROBE for a HEAD or a single byte, and the path.
+// it appends a requestLog to FILE.
+//
+// A request for the host of a checksum database in DIR/sumdb is served from that database. With -git, a request for a
+// host that has a directory there is served from its Git repositories.
 //
 // With -ignore-ranges, it answers a range request with the whole file. With -redirect, it redirects each request for a
 // zip to a second port, as a proxy with separate storage does.
@@ -30,6 +33,7 @@ func main() {
 	pem := flag.String("tls", "", "file with key and certificate")
 	listen := flag.String("listen", "", "host:port")
 	logFile := flag.String("log", os.DevNull, "file for the requests")
+	gitDir := flag.String("git", "", "directory with the repositories HOST/OWNER/NAME")
 	ignoreRanges := flag.Bool("ignore-ranges", false, "ignore the Range header")
 	redirect := flag.Bool("redirect", false, "serve zips from a second port")
 	flag.Parse()
@@ -47,11 +51,13 @@ func main() {
 	fmt.Println("ready")
 	files := http.FileServer(http.Dir(*dir))
 	handler := http.HandlerFunc(func(answer http.ResponseWriter, asked *http.Request) {
-		kind := asked.Method
-		if kind == http.MethodHead || asked.Header.Get("Range") == "bytes=0-0" {
-			kind = "PROBE"
+		if root := filepath.Join(*gitDir, asked.Host); *gitDir != "" && isDirectory(root) {
+			serveGit(answer, asked, root)
+			return
 		}
-		fmt.Fprintln(requests, kind, asked.URL.Path)
+		if isDirectory(filepath.Join(*dir, "sumdb", asked.Host)) {
+			asked.URL.Path = "/sumdb/" + asked.Host + asked.URL.Path
+		}
 		if *ignoreRanges {
 			asked.Header.Del("Range")
 		}
@@ -65,8 +71,14 @@ func main() {
 		}
 		files.ServeHTTP(answer, asked)
 	})
-	go http.Serve(storage, handler)
-	log.Fatal(http.Serve(listener, handler))
+	server := requestLog{requests}.server(handler)
+	go server.Serve(storage)
+	log.Fatal(server.Serve(listener))
+}
+
+func isDirectory(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && info.IsDir()
 }
 
 func mustListen(address string, config *tls.Config) net.Listener {

@@ -4,6 +4,8 @@
 //
 // It creates two tun interfaces and prints "ready". Each packet that is routed into one leaves the other after the delay,
 // and each direction is limited to -mbit. Either interface may be moved to another network namespace. Linux only.
+//
+// Like a router, it drops the packets that would have to queue for longer than 100 ms or one round trip, whichever is more.
 package main
 
 import (
@@ -21,8 +23,8 @@ const (
 	offloads      = 0x01 | 0x02 | 0x04 // TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6: TCP hands over up to 64 kB at once
 	vnetHeader    = 10                 // bytes of struct virtio_net_hdr before each packet
 	maxPacket     = vnetHeader + 65535
-	queued        = 4096                 // packets in flight; more wait in the interface, which drops them when full
-	burst         = 5 * time.Millisecond // sending time that may be caught up, so that late wake-ups keep the rate
+	queued        = 1 << 16 // packets in the queue and in flight
+	minQueue      = 100 * time.Millisecond
 	patience      = 200 * time.Microsecond
 )
 
@@ -79,12 +81,14 @@ func carry(from, to int, delay time.Duration, mbit float64) {
 		if err != nil {
 			continue // EINTR, or the interface is not up yet
 		}
-		if earliest := time.Now().Add(-burst); free.Before(earliest) {
-			free = earliest
+		now := time.Now()
+		if backlog := free.Sub(now); backlog < 0 {
+			free = now
+		} else if backlog > minQueue && backlog > 2*delay {
+			continue
 		}
 		free = free.Add(time.Duration(float64(length-vnetHeader) * 8000 / mbit))
-		sleepUntil(free)
-		wire <- packet{time.Now().Add(delay), append([]byte(nil), buffer[:length]...)}
+		wire <- packet{free.Add(delay), append([]byte(nil), buffer[:length]...)}
 	}
 }
 
@@ -98,7 +102,7 @@ func deliver(to int, wire <-chan packet) {
 
 // sleepUntil is accurate to about 0.1 ms; time.Sleep may take a millisecond longer.
 func sleepUntil(due time.Time) {
-	if left := time.Until(due); left > patience {
+	for left := time.Until(due); left > patience; left = time.Until(due) {
 		span := syscall.NsecToTimespec(int64(left))
 		syscall.Nanosleep(&span, nil)
 	}

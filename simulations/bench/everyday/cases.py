@@ -1,0 +1,128 @@
+"""The cases of the `everyday` benchmark: a command, its network, what a teammate did before, and its target."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final
+
+from simulations.bench.everyday.mirrors import Workload
+from simulations.bench.graphs import KNOWN_GRAPHS
+from simulations.lab.external_services import CODE_HOST
+
+PRIVATE_PATTERN: Final = f"{CODE_HOST}/acme"
+PRIVATE_MODULE: Final = f"{PRIVATE_PATTERN}/library"
+OLD_TAG: Final = "v1.0.0"
+NEW_TAG: Final = "v1.1.0"  # It is pushed after a case's `preparation`.
+
+
+class Teammate(Enum):
+    """The state of a teammate that has already run the command."""
+
+    HEALTHY = auto()
+    WEAK_WIFI = auto()
+    LID_CLOSED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Allowance:
+    """A target: at most `ratio` times the time of `go` alone, or `extra` seconds more. Either is enough.
+
+    With `covers_bytes`, the ratio also limits the upstream's bytes.
+    """
+
+    ratio: float | None = None
+    extra: float | None = None
+    covers_bytes: bool = False
+
+    def __str__(self) -> str:
+        limits = [f"{self.ratio:g}x" if self.ratio else "", f"+{self.extra:g} s" if self.extra else ""]
+        return " or ".join(filter(None, limits)) + (", also MB" if self.covers_bytes else "")
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A measured command. It runs in the workload's main module, or in an empty one."""
+
+    command: str
+    target: Allowance | None = None
+    is_in_empty_module: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """Commands that run in sequence on a new laptop, after the unmeasured command `preparation`."""
+
+    workload: Workload
+    steps: tuple[Step, ...]
+    round_trip: int  # Milliseconds.
+    mbit: int = 100
+    teammate: Teammate | None = None
+    preparation: str = ""
+
+
+_GIN: Final = "github.com/gin-gonic/gin"
+_COBRA: Final = "github.com/spf13/cobra"
+_MUX: Final = "github.com/gorilla/mux@v1.8.1"
+_TEXT: Final = "golang.org/x/text@v0.21.0"
+_SERVICE: Final = {
+    "github.com/jackc/pgx/v5": "v5.7.2",
+    "github.com/go-chi/chi/v5": "v5.2.2",
+    "go.uber.org/zap": "v1.27.0",
+}
+_CADDY: Final = Workload("caddy", KNOWN_GRAPHS["caddy"], additions=(_MUX,))
+_SMALL: Final = Workload("cobra", additions=(f"{_COBRA}@v1.9.1",))
+_WEB: Final = Workload("gin", imports=(_GIN,), additions=(f"{_GIN}@v1.10.1",))
+_COLD_COMMANDS: Final = {
+    "small": (_SMALL, f"go get {_COBRA}"),
+    "get": (_WEB, f"go get {_GIN}"),
+    "install": (
+        Workload("staticcheck", additions=("honnef.co/go/tools@v0.6.1",)),
+        "go install -n honnef.co/go/tools/cmd/staticcheck@latest",
+    ),
+    "tidy": (
+        Workload("service", imports=tuple(_SERVICE), additions=tuple(map("@".join, _SERVICE.items()))),
+        "go mod tidy",
+    ),
+}
+_BUILD: Final = Case(_CADDY, (Step("go build -n ./cmd/caddy"),), 50, 500)
+_GET_OLD_TAG: Final = f"go get {PRIVATE_MODULE}@{OLD_TAG}"
+_LIST_UPDATES: Final = Step("go list -m -u all", Allowance(extra=0.7))
+_ONE_SECOND: Final = Allowance(extra=1)
+
+
+def _cold_cases(suffix: str, round_trip: int, target: Allowance, teammate: Teammate | None = None) -> dict[str, Case]:
+    return {
+        f"{name}-{suffix}": Case(workload, (Step(command, target),), round_trip, teammate=teammate)
+        for name, (workload, command) in _COLD_COMMANDS.items()
+    }
+
+
+CASES: Final = {
+    "package": Case(
+        _CADDY,
+        (
+            Step("go build -n .", Allowance(1.2, covers_bytes=True)),
+            Step(f"go get {_MUX}", Allowance(extra=0.5), is_in_empty_module=True),
+        ),
+        20,
+        mbit=20,
+    ),
+    "weak-wifi": Case(
+        Workload("text", additions=(_TEXT,)), (Step(f"go get {_TEXT}", _ONE_SECOND),), 20, teammate=Teammate.WEAK_WIFI
+    ),
+    "lid": Case(_SMALL, (Step(f"go get {_COBRA}", _ONE_SECOND),), 20, teammate=Teammate.LID_CLOSED),
+    "lid-private": Case(_SMALL, (Step(_GET_OLD_TAG, _ONE_SECOND),), 20, teammate=Teammate.LID_CLOSED),
+    "updates-gin": Case(_WEB, (_LIST_UPDATES,), 20, preparation=f"go get {_GIN}"),
+    "updates-caddy": Case(_CADDY, (_LIST_UPDATES,), 20, preparation="go list -m all"),
+    "private-tag": Case(
+        _SMALL, (Step(f"go get {PRIVATE_MODULE}@{NEW_TAG}", Allowance(1.1)),), 150, preparation=_GET_OLD_TAG
+    ),
+    **_cold_cases("150", 150, Allowance(0.8)),
+    **_cold_cases("20", 20, Allowance(1.15, 0.3)),
+    **_cold_cases("team", 150, Allowance(0.63), Teammate.HEALTHY),
+    "build-50": _BUILD,
+    "build-20": replace(_BUILD, round_trip=20),
+    "build-team": replace(_BUILD, teammate=Teammate.HEALTHY),
+    "download": replace(_BUILD, steps=(Step("go mod download"),)),
+}

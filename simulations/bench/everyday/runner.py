@@ -1,0 +1,146 @@
+"""Runs the everyday cases in interleaved rounds, each sample on a new site."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import time
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.service.log_file import LOG_FILE
+from simulations.bench.children import BenchFailed
+from simulations.bench.everyday.cases import NEW_TAG, OLD_TAG, Teammate
+from simulations.bench.everyday.mirrors import workload_mirror
+from simulations.bench.everyday.results import ALONE, NODE, OTHER, Result, Sample
+from simulations.bench.everyday.site import open_site
+from simulations.bench.request_log import read_events
+from simulations.bench.workspace import ROOT
+from simulations.lab.machines import wait_until
+from simulations.lab.team_setup import find_invite
+from simulations.lab.workstation import TEAM
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from simulations.bench.everyday.cases import Case, Step
+    from simulations.bench.everyday.site import Laptop, Site
+    from simulations.bench.workspace import Proxy, Workspace
+
+_SETTLE_TIMEOUT: Final = 120.0
+_IDLE_INTERVAL: Final = 1.0  # Seconds for which a node must be idle. This outlasts its warm-up.
+_MAX_IDLE_CPU: Final = 0.05  # CPU seconds in that interval.
+
+
+def everyday_results(
+    workspace: Workspace,
+    cases: Mapping[str, Case],
+    proxy: Proxy,
+    cache: Path,
+    *,
+    other: Path | None = None,
+    logs: Path | None = None,
+) -> list[Result]:
+    """Measure the cases with `go` alone, with this checkout's node, and with that of the checkout `other`.
+
+    Each round covers all cases, and another side goes first. One failure does not stop the rest.
+    """
+    mirrors = {name: workload_mirror(workspace, case.workload, proxy, cache) for name, case in cases.items()}
+    sides: list[tuple[str, Path | None]] = [(ALONE, None), (NODE, ROOT)]
+    if other:
+        sides.append((OTHER, other.resolve()))
+    results = {name: [Result(name, case, step) for step in case.steps] for name, case in cases.items()}
+    for number in range(1, workspace.plan.everyday_rounds + 1):
+        for name, case in cases.items():
+            for side, checkout in sides:
+                try:
+                    with open_site(workspace, case, mirrors[name], checkout) as site, ExitStack() as stack:
+                        if logs:
+                            stack.callback(_save_logs, site, logs / f"{name}-{side}-{number}")
+                        samples = _run_case(site, case, has_node=checkout is not None)
+                    for result, sample in zip(results[name], samples, strict=True):
+                        result.samples.setdefault(side, []).append(sample)
+                    outcome = ", ".join(f"{sample.seconds:.2f} s" for sample in samples)
+                except (BenchFailed, OSError) as error:
+                    outcome = str(error)
+                    for result in results[name]:
+                        result.errors.append(f"{side}: {error}")
+                print(f"bench: round {number}, {name}, {side}: {outcome}", file=sys.stderr, flush=True)
+        sides.append(sides.pop(0))
+    return [result for steps in results.values() for result in steps]
+
+
+def _run_case(site: Site, case: Case, *, has_node: bool) -> list[Sample]:
+    site.push_tag(OLD_TAG)
+    nodes = _set_up_team(site, case) if has_node else []
+    if case.preparation:
+        site.laptop.shell(case.preparation, site.laptop.module(is_empty=False))
+    if nodes:
+        wait_until(lambda: _are_idle(nodes), _SETTLE_TIMEOUT, interval=0)
+    site.push_tag(NEW_TAG)
+    with ExitStack() as stack:
+        if case.teammate is Teammate.WEAK_WIFI:
+            site.weaken_teammates_wifi()
+        elif case.teammate is Teammate.LID_CLOSED:
+            stack.enter_context(site.teammates_lid_closed())
+        return [_measure(site, step) for step in case.steps]
+
+
+def _set_up_team(site: Site, case: Case) -> list[Laptop]:
+    """Set up p2pmods as a user does, and let the case's teammate run the commands. Return the team."""
+    invite = find_invite(site.laptop.p2pmods("team", "create", TEAM, "--yes"))
+    if case.teammate is None:
+        return [site.laptop]
+    site.teammate.p2pmods("join", invite, "--yes")
+    wait_until(lambda: bool(site.laptop.teammates()), _SETTLE_TIMEOUT)
+    for step in case.steps:
+        site.teammate.shell(step.command, site.teammate.module(is_empty=step.is_in_empty_module))
+    return [site.laptop, site.teammate]
+
+
+def _are_idle(machines: list[Laptop]) -> bool:
+    """Watch the nodes for a moment, and return whether they have verified their files and do no other work."""
+    are_verified = all(machine.status()["held"]["unproven"] == 0 for machine in machines)
+    limits = {machine: machine.node_cpu() + _MAX_IDLE_CPU for machine in machines}
+    time.sleep(_IDLE_INTERVAL)
+    return are_verified and all(machine.node_cpu() <= limit for machine, limit in limits.items())
+
+
+def _measure(site: Site, step: Step) -> Sample:
+    module = site.laptop.module(is_empty=step.is_in_empty_module)
+    before, start = _counters(site), time.time()
+    output = site.laptop.shell(step.command, module).stdout
+    end, after = time.time(), _counters(site)
+    events = [event for event in read_events(site.request_log) if start <= event.time <= end]
+    with site.laptop.transcript.open("a") as transcript:
+        transcript.write(f"laptop$ {step.command}  # from {start:.3f} to {end:.3f}\n{output}\n")
+    texts = {"output": output} | {file.name: file.read_text() for file in module.glob("go.*")}
+    return Sample(
+        **{name: after[name] - before[name] for name in before},
+        requests=sum(event.is_request for event in events),
+        connections=sum(event.kind == "CONNECT" for event in events),
+        not_found=frozenset(event.path for event in events if event.status == "404"),
+        lines=frozenset(sys.intern(f"{name}: {line}") for name, text in texts.items() for line in text.splitlines()),
+    )
+
+
+def _counters(site: Site) -> dict[str, float]:
+    times = os.times()
+    return {
+        "seconds": time.monotonic(),
+        "upstream_bytes": site.upstream_bytes(),
+        "teammate_bytes": site.teammate_bytes(),
+        "go_cpu": times.children_user + times.children_system,
+        "node_cpu": site.laptop.node_cpu(),
+    }
+
+
+def _save_logs(site: Site, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    files = {file.name: file for file in (site.request_log, site.laptop.transcript)}
+    files |= {f"{machine.name}.log": machine.data / LOG_FILE for machine in (site.laptop, site.teammate)}
+    for name, file in files.items():
+        if file.exists():
+            shutil.copyfile(file, directory / name)
