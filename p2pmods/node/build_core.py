@@ -8,6 +8,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+import trio
+
+from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.builds.projects.sessions import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.privacy import Privacy
@@ -19,6 +22,7 @@ from p2pmods.node.swarm_runner import NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.proxy.alarms.raising import Alarms, UnprovenDeliveries
+from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.store.trust.manifest import Signers
 
@@ -65,6 +69,8 @@ class CoreParts:
     sessions: SessionRegistry
     unproven_deliveries: UnprovenDeliveries
     alarms: Alarms
+    burst: BurstDetector
+    deferred_writes: DeferredWrites
     swarms: Swarms  # has no meshes until `build_sharing` has run
 
 
@@ -83,6 +89,7 @@ def build_core(context: NodeContext) -> CoreParts:
     rules = LiveRules(config)
     context.store.set_rules(rules.current)
     unproven_deliveries = UnprovenDeliveries(time.time)
+    burst = BurstDetector()
     return CoreParts(
         key=key,
         names=MachineNames(config.data, config.name),
@@ -96,5 +103,7 @@ def build_core(context: NodeContext) -> CoreParts:
         sessions=sessions,
         unproven_deliveries=unproven_deliveries,
         alarms=Alarms(context.store, unproven_deliveries),
+        burst=burst,
+        deferred_writes=DeferredWrites(context.background, lambda: burst.background_delay(now=trio.current_time())),
         swarms=Swarms(config, privacy, rules, context.background, context.limits.mesh),
     )

@@ -8,7 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.node import open_files
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.deferred_proofs import DeferredProofs
 from p2pmods.proxy.ingest.ingester import Ingester
 from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.proxy.ingest.burst_detector import BurstDetector
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,7 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
     """Build the write path of the store. This raises the process's limit on open files."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
     store.set_trusted_signers(core.signers)
-    burst = BurstDetector()
+    burst = core.burst
     module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     record_roots = [Layout(config.data).sumdb, *([module_cache.download / "sumdb"] if module_cache else [])]
     prover = Prover(
@@ -78,7 +78,13 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
         limits.commits, max_temp_files=open_files.max_pending_commits(max_open_files, limits.commits.max_temp_files)
     )
     write_behind = WriteBehind(
-        store, background, burst, prover.on_committed, limits=commits, on_shortage=disk_limiter.wake
+        store,
+        background,
+        burst,
+        prover.on_committed,
+        limits=commits,
+        on_shortage=disk_limiter.wake,
+        deferred_writes=core.deferred_writes,
     )
     manifests = ManifestVerifier(store.manifests, store.copied_manifests, core.signers, core.alarms, background)
     ingester = Ingester(store, prover, core.alarms, write_behind, manifests)

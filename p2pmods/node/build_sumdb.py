@@ -44,6 +44,7 @@ def build_sumdb(
             gopath=config.gopath,
             module_cache=config.module_cache,
             files=files,
+            writes=core.deferred_writes,
             memory_cache=memory_cache,
             bucket=bucket,
         ),

@@ -389,14 +389,13 @@ class Store:
             page = self._core.rows.page(page[-1].key, self.limits.page_size)
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
-        """Return the versions of `path` whose trusted zips were published or imported. Blocks. Raises StoreError.
+        """Return the versions of `path` whose trusted zips were published or imported. Raises StoreError.
 
         Reading a public version from the node's own bucket, at `bucket_url`, is a download and does not count.
         """
-        distrusted = {key.module.version for key in self.distrusted(path)}
-        return [
-            version for version in self.file_rows.imported_versions(path, bucket_url) if version not in distrusted
-        ]
+        imported = self.file_rows.imported_versions(path, bucket_url)
+        distrusted = {key.module.version for key in self.distrusted(path)} if imported else set()
+        return [version for version in imported if version not in distrusted]
 
     def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions of a module path that have files in the store, in semver order."""

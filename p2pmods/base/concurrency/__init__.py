@@ -7,5 +7,6 @@ Start with `supervision.py`, whose error boundaries and task groups keep one fai
   client is blocked on a piece of work.
 - `lag_timeout.py` provides timeouts that tolerate event loop lag, `backoff.py` computes retry delays, and
   `deadlines.py` converts deadlines into sleep durations.
+- `deferred_writes.py` postpones small disk writes.
 - `subprocesses.py` runs programs with a timeout and an output limit.
 """

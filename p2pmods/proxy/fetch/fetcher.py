@@ -322,7 +322,7 @@ class Fetcher:
         raise self._record_failure(key, tried, self._team_advice(key, h1))
 
     async def _can_synthesize(self, key: FileKey, h1: str | None) -> bool:
-        await self._write_behind.wait_empty()
+        await self._write_behind.wait_committed({key.module.path})
         return self.local_files.has_mod_or_zip(key.module, h1)
 
     async def _fetch_remote(self, key: FileKey, search: Search) -> FetchResult:

@@ -173,6 +173,8 @@ class VersionLists:
         self._bucket_url = "" if sources.bucket is None else sources.bucket.url
         self._ingester = sources.ingester
         self._write_behind = sources.write_behind
+        self._writes = sources.write_behind.deferred_writes
+        self._record_fetch = sources.prover.record_fetch
         self._local_files = local_files
         self._fetcher = fetcher
         self._failures = failures
@@ -246,7 +248,7 @@ class VersionLists:
         found" ends its search. Raises OSError, StoreError and ZipRefused.
         """
         parents = await trio.to_thread.run_sync(lambda: list(module_path_prefixes(path))[-MAX_DEPTH:])
-        await self._write_behind.wait_empty()
+        await self._write_behind.wait_committed(parents)
         for parent in parents:
             cached = await trio.to_thread.run_sync(self._local_files.complete_versions, parent)
             if await self._has_directory(parent, self._choose(parent, query, cached), path, cached_only=True):
@@ -418,7 +420,7 @@ class VersionLists:
         with fail_fast(timeout):
             body, source = await request()
         checked, newest = await _parse(path, query_key, body)
-        response = SavedResponse(checked, source)
+        self._record_fetch()
         self._newest_listed.pop(path, None)
         allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, checked))
         if allowed is not checked:
@@ -429,8 +431,9 @@ class VersionLists:
             _, newest = await _parse(path, query_key, shown)
             if highest != newest:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
+        save = partial(self._save, path, query_key, SavedResponse(checked, source), newest)
         try:
-            await trio.to_thread.run_sync(self._save, path, query_key, response, newest)
+            await self._writes.write((path, query_key), checked, save)
         except StoreError as error:
             log.warning(
                 "served a version query but failed to cache the response", of=_name(path, query_key), error=str(error)
@@ -442,12 +445,22 @@ class VersionLists:
         self._store.upstream_lists.save_response(path, query_key, response)
         self._store.record_versions(path, newest)
 
-    def _load(self, path: str, query_key: str) -> SavedResponse | None:
+    def _load(self, path: str, query_key: str) -> bytes | None:
+        """Return the upstream's last response to a list or query."""
+        if (queued := self._writes.get((path, query_key))) is not None:
+            return queued
         try:
-            return self._store.upstream_lists.load_response(path, query_key)
+            saved = self._store.upstream_lists.load_response(path, query_key)
         except StoreError as error:
             log.warning("failed to read a cached version query", of=_name(path, query_key), error=str(error))
             return None
+        return None if saved is None else saved.body
+
+    def _highest_listed(self, path: str) -> list[str]:
+        """Return versions that include the highest one that the upstream has ever listed. Blocks."""
+        queued = [(key, body) for key in (_LIST, _LATEST) if (body := self._writes.get((path, key)))]
+        unsaved = [version for key, body in queued for version in _canonicalize(path, key, body)[1]]
+        return [*unsaved, *filter(None, [self._store.upstream_lists.highest(path)])]
 
     async def _fall_back(self, path: str, query_key: str, cause: SourceError) -> VersionResponse:
         """Answer after the upstream has failed, from the versions that this node and its neighbors have cached.
@@ -464,7 +477,7 @@ class VersionLists:
             if not is_isolated or (saved := self._load(path, query_key)) is None:
                 self._failures.add(failure)
                 raise
-            allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved.body))
+            allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved))
             return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
         if isinstance(cause, Refused):  # The client cannot tell that an expired token hides newer versions.
             self._failures.count(FetchFailed(_name(path, query_key), FailureVerdict.REFUSED, tried))
@@ -475,7 +488,7 @@ class VersionLists:
         if query_key not in (_LIST, _LATEST):
             return body
         try:
-            imported = await trio.to_thread.run_sync(self._store.imported_versions, path, self._bucket_url)
+            imported = self._store.imported_versions(path, self._bucket_url)
         except StoreError:  # `_save` reports it.
             return body
         if imported and query_key == _LIST:
@@ -600,7 +613,7 @@ class VersionLists:
 
         If `peer_versions` is None, the client wants to know only what is cached, so the cooldown does not apply.
         """
-        await self._write_behind.wait_empty()
+        await self._write_behind.wait_committed({path})
         known = await trio.to_thread.run_sync(self._collect_known, path, peer_versions)
         if query_key not in (_LIST, _LATEST):
             return self._cached_query(path, query_key, known, tried)
@@ -658,9 +671,9 @@ class VersionLists:
         kinds = self._local_files.kinds_by_version(path)
         readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
         available = readable | self._local_files.pinned_by_builds(path)
-        seen = {*available, *kinds, *filter(None, [self._store.upstream_lists.highest(path)])}
+        seen = {*available, *kinds, *self._highest_listed(path)}
         if remote is not None and (saved := self._load(path, _LIST)) is not None:
-            seen.update(line.partition(" ")[0] for line in saved.body.decode().splitlines())
+            seen.update(line.partition(" ")[0] for line in saved.decode().splitlines())
         denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
         return _Known(seen, None, available, readable, denied).only(seen.difference(denied))
 
@@ -669,7 +682,7 @@ class VersionLists:
         if query_key in (_LIST, _LATEST):
             return None
         saved = self._load(path, query_key)
-        return _strip_prefix(query_key) if saved is None else parse_info(saved.body).version
+        return _strip_prefix(query_key) if saved is None else parse_info(saved).version
 
     def _choose(self, path: str, query: str | None, versions: Collection[str]) -> str | None:
         """Return the one of `versions` that `query` names, or the latest if it is None."""
@@ -680,7 +693,7 @@ class VersionLists:
         """Answer a query with the version that it last resolved to or that it names, if that is available."""
         saved = self._load(path, query_key)
         query = _strip_prefix(query_key)
-        version = self._choose(path, query, known.available) if saved is None else parse_info(saved.body).version
+        version = self._choose(path, query, known.available) if saved is None else parse_info(saved).version
         if version is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         if denied := self._store.policy.unlisted(path, [version]):
@@ -688,7 +701,7 @@ class VersionLists:
         if version not in known.available:
             hint = f"{query} last resolved to {version}, which is not cached"
             raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
-        body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved.body
+        body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved
         return VersionResponse(body, SourceKind.STORE)
 
 

@@ -48,7 +48,7 @@ class CommitLimits:
     wait for commits (backpressure).
     """
 
-    max_files: int = 2048  # Queued files: about 700 modules, with three files each.
+    max_files: int = 4096  # Queued files: about 1,400 modules, with three files each.
     max_memory_bytes: int = 32 << 20  # Bytes of queued files that are in memory.
     max_temp_files: int = 96  # Queued temporary files, each using two descriptors. Lowered if the system allows few.
     writer_threads: int = 4  # Threads that write to the disk.

@@ -4,8 +4,8 @@ A cold build downloads hundreds of files. Committing each one before the respons
 disk, and committing in parallel would take processor and disk time from it. So `put` returns a result that is backed
 by the received bytes, and worker threads commit the file later.
 
-During a burst of fetches, commits wait until the burst ends or the queue is half full. When the queue is full, `put`
-waits for commits to finish (backpressure). `CommitLimits` sets the size of the queue.
+During a burst of fetches, commits run only while the queue is half full, or for a caller that waits for them. When
+the queue is full, `put` waits for commits to finish (backpressure). `CommitLimits` sets the size of the queue.
 
 Invariants:
 
@@ -22,8 +22,10 @@ from __future__ import annotations
 
 import gc
 import os
+from collections import OrderedDict
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -31,10 +33,12 @@ import structlog
 import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.concurrency.supervision import error_boundary, log_internal_error
 from p2pmods.base.errors import HashMismatch, StoreError, describe_error
 from p2pmods.base.system.files import open_file
 from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.fetch_result import FetchResult
 from p2pmods.store.datadir.fs import SharedDescriptor
 from p2pmods.store.files.temp import TempFile
@@ -42,10 +46,9 @@ from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.trust.file_verification import with_pin
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable, Container, Iterable
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.ingest.burst_detector import BurstDetector
     from p2pmods.proxy.ingest.limits import CommitLimits
     from p2pmods.store.commit import Content
@@ -56,6 +59,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
+BATCH_SIZE: Final = 16  # Module paths that are committed between two checks for a new burst.
 COLLECT_DELAY: Final = 10.0  # Seconds from serving an unstored file to a garbage collection.
 
 
@@ -72,7 +76,8 @@ class WriteBehind:
     """A queue of files that have been served and are waiting to be committed to the store.
 
     `on_committed` is called for each file once it is in the store. `on_shortage` is called when the disk becomes too
-    low on space to store files. `unstored` counts the files that were served but not stored.
+    low on space to store files. `unstored` counts the files that were served but not stored. `deferred_writes` is the
+    queue of everything other than module files.
     """
 
     def __init__(
@@ -84,7 +89,9 @@ class WriteBehind:
         *,
         limits: CommitLimits,
         on_shortage: Callable[[], None] = lambda: None,
+        deferred_writes: DeferredWrites | None = None,
     ) -> None:
+        self.deferred_writes = deferred_writes or DeferredWrites(nursery)
         self.unstored = 0
         self.flush_deferred: Callable[[], Awaitable[None]] | None = None  # queues files that are held back elsewhere
         self._on_shortage = on_shortage
@@ -98,11 +105,12 @@ class WriteBehind:
         self._pending: dict[FileKey, FetchResult] = {}
         self._pins: dict[FileKey, Pin] = {}  # Pins to commit along with pending files.
         self._actions: dict[FileKey, list[Callable[[], object]]] = {}
-        self._queue: list[_Item] = []
+        self._queue: OrderedDict[str, list[_Item]] = OrderedDict()  # by module path
+        self._urgent: set[str] = set()  # the paths in the queue that a caller has waited for
         self._is_draining = False
         self._queued_files = self._queued_temp_files = self._queued_bytes = 0
         self._writers = trio.CapacityLimiter(self._limits.writer_threads)
-        self._flush_requested = trio.Event()
+        self._wakeup = trio.lowlevel.ParkingLot()
         self._batch_done = trio.Event()
 
     def __len__(self) -> int:
@@ -147,26 +155,35 @@ class WriteBehind:
             self._report(verified, StoreError(shortage))
             return result
         while self._has_reached_limit(1):
-            self._flush_requested.set()
             await self._batch_done.wait()
         self._update_usage(content, 1)
         self._pending[verified.key] = result
-        self._queue.append(_Item(verified, content, result))
+        path = verified.key.module.path
+        self._queue.setdefault(path, []).append(_Item(verified, content, result))
+        if verified.key.kind is FileKind.ZIP:  # It takes the most room here, and would be the greatest loss.
+            self._queue.move_to_end(path, last=False)
         if self._has_reached_limit(2):
-            self._flush_requested.set()
+            self._wakeup.unpark_all()
         if not self._is_draining:
             self._is_draining = True
             self._nursery.start_soon(self._drain)
         return result
 
     async def wait_empty(self) -> None:
-        """Wait until every file that is queued now has been committed or has failed, ignoring later files."""
+        """Wait until everything that is queued now has been written or has failed, ignoring later files."""
+        await self.wait_committed()
+        await self.deferred_writes.wait_empty()
+
+    async def wait_committed(self, paths: Container[str] | None = None) -> None:
+        """Like `wait_empty`, but only for the files of the modules `paths`, or of all modules."""
         if self.flush_deferred is not None:
             await self.flush_deferred()
-        self._flush_requested.set()
-        queued = set(self._pending)
-        while not queued.isdisjoint(self._pending):
-            await self._batch_done.wait()
+        awaited = [key for key in self._pending if paths is None or key.module.path in paths]
+        self._urgent |= self._queue.keys() & {key.module.path for key in awaited}
+        self._wakeup.unpark_all()
+        for key in awaited:
+            while key in self._pending:
+                await self._batch_done.wait()
 
     def record_unstored(self, key: FileKey, reason: str) -> None:
         """Count and log a file that was served but could not be written to the disk."""
@@ -214,21 +231,20 @@ class WriteBehind:
         try:
             while self._queue:
                 await self._wait_idle()
-                batch: dict[str, list[_Item]] = {}
-                for item in self._queue:
-                    batch.setdefault(item.verified.key.module.path, []).append(item)
-                self._queue = []
-                self._flush_requested = trio.Event()
+                paths = list(self._urgent or islice(self._queue, BATCH_SIZE))
+                self._urgent.clear()
                 async with trio.open_nursery() as nursery:
-                    for items in batch.values():
+                    for items in map(self._queue.pop, paths):
                         nursery.start_soon(self._commit_items, items)
         finally:
             self._is_draining = False
 
     async def _wait_idle(self) -> None:
-        while not self._flush_requested.is_set() and (pause := self._burst.background_delay(now=trio.current_time())):
+        while pause := self._burst.background_delay(now=trio.current_time()):
+            if self._urgent or self._has_reached_limit(2):
+                return
             with trio.move_on_after(pause):
-                await self._flush_requested.wait()
+                await self._wakeup.park()
 
     async def _commit_items(self, items: list[_Item]) -> None:
         def commit_each() -> list[Exception | None]:

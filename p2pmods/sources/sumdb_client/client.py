@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
+from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.errors import MalformedData, NotFound, PeerError, SourceError, StoreError, SumdbError
 from p2pmods.go.sumdb.note import parse_verifier
 from p2pmods.go.sumdb.records import Proof, format_lookup
@@ -56,6 +56,7 @@ class SumdbStorage:
     gopath: Path | None = None  # the local `go` command's GOPATH
     module_cache: Path | None = None  # the local `go` command's GOMODCACHE
     files: SumdbFiles | None = None  # replaces the files in `data`
+    writes: DeferredWrites | None = None  # without it, records and tiles are saved at once
     go_state: LocalGoState | None = None  # replaces the state in `gopath` and `module_cache`
     memory_cache: SumdbDirectory | None = None  # an extra cache, which is read and verified like the `go` command's
     bucket: BucketReader | None = None
@@ -108,7 +109,8 @@ class CachingSumdbClient:
         cache = go_state.directory
         if (memory_cache := storage.memory_cache) is not None:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
-        log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits)
+        writes = storage.writes or DeferredWrites(nursery)
+        log = VerifiedLog(verifier, files, cache, writes, nursery=nursery, on_alarm=on_alarm, limits=limits)
         sources = LogSources(log, remote, peering.peers, privacy, nursery, storage.bucket)
         anonymous = sources
         if peering.source_for_heads is not None:
@@ -169,7 +171,7 @@ class CachingSumdbClient:
         except MalformedData as error:
             raise NotFound(self.name, str(error)) from error
         await self._heads.advance_to_tile(tile)
-        hashes = (await self._sources.fetch(partial(self._log.tile, tile.position)))[: tile.size]
+        hashes = (await self._sources.tile(tile.position))[: tile.size]
         return await self._data_tile(tile, hashes) if is_data else hashes
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:

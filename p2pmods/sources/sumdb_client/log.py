@@ -21,7 +21,7 @@ the invariants are:
 2. S advances to T only after chain(S, T) and chain(T, T) have been verified and S's root hash has been recomputed
    from them. This proves that T extends S. It also preserves the first invariant, because a full tile never changes
    and every tile that was partial in S lies on chain(S, T).
-3. Tiles are written before the heads that depend on them, so a crash cannot break the first invariant.
+3. Tiles are written before the heads and records that depend on them, so a crash cannot break the first invariant.
 
 If two signed heads turn out to be inconsistent, the database has forked its log. The log is then *frozen*: stored
 data is still served, but nothing new is accepted.
@@ -52,6 +52,7 @@ from p2pmods.go.sumdb.tiles import FULL, Position, Tile, chain, parent, right_ed
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from p2pmods.base.concurrency.deferred_writes import DeferredWrites
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.go.sumdb.note import Verifier
     from p2pmods.go.sumdb.tlog import Tree, TreeHead
@@ -78,6 +79,7 @@ class VerifiedLog:
         verifier: Verifier,
         files: SumdbFiles,
         go_cache: SumdbDirectory | None,
+        writes: DeferredWrites,
         *,
         nursery: Tasks,
         on_alarm: Callable[[DatabaseAlarm], None],
@@ -87,6 +89,7 @@ class VerifiedLog:
         self.verifier = verifier
         self.name = verifier.name
         self.alarm = files.load_alarm()
+        self.writes = writes
         self._files = files
         self._go_cache = go_cache
         self._on_alarm = on_alarm
@@ -128,6 +131,8 @@ class VerifiedLog:
         if position in self._tiles:
             self._tiles.move_to_end(position)
             return self._tiles[position]
+        if (queued := self.writes.get(Tile(*position, FULL))) is not None:
+            return queued
         above = self.cached_tile(parent(position))
         return None if above is None else self._read_verified(self._files, position, above)
 
@@ -212,7 +217,10 @@ class VerifiedLog:
         tile = Tile(*position, FULL)
         data = await self._from_go_cache(tile, source) or await self._from_source(tile, source)
         self._remember(position, data)
-        await self._write(lambda: self._files.save_tiles({tile: data}))
+        try:
+            await self.writes.write(tile, data, partial(self._files.save_tiles, {tile: data}))
+        except StoreError as error:
+            raise Unavailable("local disk", str(error)) from error
         return data
 
     async def _from_go_cache(self, tile: Tile, source: LogSource) -> bytes | None:
@@ -267,6 +275,8 @@ class VerifiedLog:
         return await gather({tile: partial(self._request_tile, source, tile) for tile in tiles})
 
     def _local_tile(self, tile: Tile) -> bytes | None:
+        if (queued := self.writes.get(tile.full)) is not None:
+            return queued[: tile.size]
         directories = [self._files] if self._go_cache is None else [self._files, self._go_cache]
         return next((data for directory in directories for data in directory.tiles(tile)), None)
 
@@ -278,8 +288,10 @@ class VerifiedLog:
             return
         cached = await self.prove_contains(head, source)
         edge = {tile: cached[tile.position][: tile.size] for tile in right_edge(head.size)}
+        full_tiles = [Tile(*position, FULL) for position in cached]
+        queued = {tile: data for tile in full_tiles if (data := self.writes.get(tile))}
         heads = sorted([*self._heads.values(), head], key=lambda head: head.size)
-        await self._write(lambda: self._commit(edge, heads))
+        await self._write(lambda: self._commit(edge | queued, heads))
         self._heads[head.size] = head
 
     def _check_contains(self, newer: TreeHead, older: TreeHead, tiles: Mapping[Tile, bytes]) -> None:

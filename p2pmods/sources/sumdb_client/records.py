@@ -71,7 +71,7 @@ class RecordCache:
         if module in self._proven:
             self._proven.move_to_end(module)
             return self._proven[module]
-        response = self._files.lookup(module)
+        response = self._stored(module)
         if response is None:
             return None
         try:
@@ -166,9 +166,13 @@ class RecordCache:
         """Store the record with the current head's note. If the disk is full, the record is still used."""
         head = self._log.head
         assert head is not None
-        self.count += self._files.lookup(module) is None
+        self.count += self._stored(module) is None
+        response = format_lookup(record, head.note)
         with contextlib.suppress(StoreError):
-            await trio.to_thread.run_sync(self._files.save_lookup, module, format_lookup(record, head.note))
+            await self._log.writes.write(module, response, partial(self._files.save_lookup, module, response))
+
+    def _stored(self, module: ModuleVersion) -> bytes | None:
+        return self._log.writes.get(module) or self._files.lookup(module)
 
     def _remember(self, module: ModuleVersion, proven: ProvenRecord) -> ProvenRecord:
         self._proven[module] = proven

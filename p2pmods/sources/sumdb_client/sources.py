@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.go.sumdb.tiles import Position
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle
     from p2pmods.sources.bucket.reader import BucketReader
     from p2pmods.sources.sumdb_client.log import VerifiedLog
@@ -75,6 +76,10 @@ class LogSources:
             with suppress(NoResult):
                 return await self._with_bucket(bucket, attempt, module, is_last_resort=False)
         return await self._race(attempt, module, bucket)
+
+    async def tile(self, position: Position) -> bytes:
+        """Return a verified tile, from the sources only if it is not cached."""
+        return self._log.cached_tile(position) or await self.fetch(partial(self._log.tile, position))
 
     async def _race(
         self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, bucket: BucketReader | None

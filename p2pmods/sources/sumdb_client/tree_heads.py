@@ -61,7 +61,7 @@ class TreeHeads:
         head = self._log.head
         assert head is not None
         for tile in right_edge(head.size)[:1]:  # Fetching one tile fetches and verifies the whole edge.
-            await self._sources.fetch(partial(self._log.tile, tile.position))
+            await self._sources.tile(tile.position)
         return head
 
     async def find_first(self, sources: LogSources) -> None:
