@@ -177,9 +177,18 @@ def is_same_user_and_namespace(process: psutil.Process) -> bool:
     """Report whether the process has the node's user, root directory, user namespace and network namespace."""
     if sys.platform == "win32":
         return process.username() == psutil.Process().username()
-    entries = [entry for entry in ("root", "ns/user", "ns/net") if Path("/proc/self", entry).exists()]
-    is_same_view = all(Path(f"/proc/{process.pid}", entry).samefile(f"/proc/self/{entry}") for entry in entries)
+    is_same_view = all(os.path.samestat(own, _stat(process.pid, entry)) for entry, own in _own_view())
     return is_same_view and set(process.uids()) == {os.geteuid()}
+
+
+def _own_view() -> Iterator[tuple[str, os.stat_result]]:
+    for entry in ("root", "ns/user", "ns/net"):
+        with suppress(FileNotFoundError):
+            yield entry, _stat("self", entry)
+
+
+def _stat(pid: int | str, entry: str) -> os.stat_result:
+    return os.stat(f"/proc/{pid}/{entry}")  # noqa: PTH116  # This runs for every connection, and a Path is slower.
 
 
 def _go_pids() -> Iterator[int]:

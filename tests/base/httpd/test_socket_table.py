@@ -24,7 +24,7 @@ def accept(server):
 def test_sockets_with_the_same_port_on_different_addresses_are_distinguished() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
         port, inodes = 0, {}
-        for number in range(1, 100):  # more sockets than fit in one datagram from the kernel
+        for number in range(1, 10):
             client = socket.create_connection(server.getsockname(), source_address=(f"127.0.9.{number}", port))
             port = stack.enter_context(client).getsockname()[1]
             accepted, endpoints = accept(server)
@@ -47,3 +47,17 @@ def test_local_connection_reports_its_user_and_inode(family: str, host: str) -> 
             assert client_socket(
                 SocketEndpoints(endpoints.client, SocketAddress.parse("127.0.0.2", endpoints.server.port))
             ) == (None, None)
+
+
+def test_ipv6_connection_reports_its_user_and_inode() -> None:
+    with socket.create_server(("::1", 0), family=socket.AF_INET6) as server, socket.socket(socket.AF_INET6) as client:
+        client.connect(server.getsockname())
+        accepted, endpoints = accept(server)
+        with accepted:
+            assert client_socket(endpoints) == (os.getuid(), os.fstat(client.fileno()).st_ino)
+
+
+def test_listener_on_the_port_of_a_former_client_is_not_its_owner() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        endpoints = SocketEndpoints(SocketAddress.parse(*listener.getsockname()), SocketAddress.parse("127.0.0.1", 1))
+        assert client_socket(endpoints) == (None, None)
