@@ -28,11 +28,14 @@ _TOKEN: Final = re.compile(
     r'|(?!["`])(?:(?!//|/\*)[^\s()\[\]{},])+)',
     re.DOTALL,
 )
+# Most lines are like this up to their comment, and need only be split.
+_PLAIN_WORDS: Final = re.compile(r"[-+./_~0-9A-Za-z \t]*")
 _ESCAPE: Final = re.compile(
     r"""\\(?:(?P<simple>[abfnrtv\\"])|x(?P<x>[0-9A-Fa-f]{2})|(?P<octal>[0-3][0-7]{2})"""
     r"""|u(?P<u>[0-9A-Fa-f]{4})|U(?P<U>[0-9A-Fa-f]{8})|(?P<bad>.?))""",
     re.DOTALL,
 )
+_QUOTES: Final = frozenset("\"'`")
 _SIMPLE: Final = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True))
 
 
@@ -77,7 +80,7 @@ def unquote(token: str) -> str:
     Raises MalformedData for an invalid escape, and for other kinds of quotes, which are reserved.
     """
     if not token.startswith('"'):
-        if any(quote in token for quote in "\"'`"):
+        if not _QUOTES.isdisjoint(token):
             raise MalformedData("string", "an unquoted string cannot contain a quote")
         return token
     # Several escapes may form one UTF-8 character, so collect bytes and decode them together.
@@ -85,6 +88,8 @@ def unquote(token: str) -> str:
 
 
 def _tokens(line: str, number: int) -> list[str]:
+    if _PLAIN_WORDS.fullmatch(words := line.partition("//")[0]):
+        return words.split()
     tokens: list[str] = []
     at = 0
     while at < len(line):

@@ -26,6 +26,7 @@ def escape_path(path: str) -> str:
     return _escape(path)
 
 
+@lru_cache(512)
 def unescape_path(escaped: str) -> str:
     """Reverse `escape_path`. Raises InvalidPath for an invalid escape or an invalid module path."""
     if not _ESCAPED.fullmatch(escaped):
@@ -44,6 +45,7 @@ def escape_version(version: str) -> str:
     return _escape(version)
 
 
+@lru_cache(512)
 def unescape_version(escaped: str) -> str:
     """Reverse `escape_version`. Raises InvalidVersion for an invalid escape or an invalid file name."""
     if not _ESCAPED.fullmatch(escaped):
@@ -98,10 +100,13 @@ class FileKey:
     kind: FileKind
 
     def __str__(self) -> str:
-        return f"{self.module}.{self.kind.value}"
+        return f"{self.module.path}@{self.module.version}.{self.kind}"
+
+    def __hash__(self) -> int:
+        return hash((self.module.path, self.module.version, self.kind))  # The generated one makes a second call.
 
     @property
     def url_path(self) -> str:
         """The file's path under a proxy's URL or under cache/download: `<path>/@v/<version>.<kind>`, escaped."""
         escaped = f"{escape_path(self.module.path)}/@v/{escape_version(self.module.version)}"
-        return f"{escaped}.{self.kind.value}"
+        return f"{escaped}.{self.kind}"

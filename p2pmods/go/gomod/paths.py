@@ -145,15 +145,32 @@ def check_module(path: str, version: str) -> None:
 @lru_cache(512)
 def check_module_version(path: str, version: str) -> None:
     """Check like `check_module`, and also require a canonical version. Only those identify immutable files."""
+    if is_usual_version(path, version):
+        return
     check_module(path, version)
     if version != canonical_version(version):
         raise InvalidVersion(path, version, f"not canonical (should be {canonical_version(version)})")
 
 
+def is_usual_version(path: str, version: str) -> bool:
+    """Return whether `version` is canonical and has the major version of `path`. Raises InvalidPath.
+
+    This is the fast path of `check_module_version`, which also accepts versions such as `+incompatible` ones.
+    """
+    return semver.canonical_major(version) in _usual_majors(path)
+
+
+@lru_cache(512)
+def _usual_majors(path: str) -> tuple[str, ...]:
+    check_path(path)
+    split = split_path_version(path)
+    return (split[1][1:],) if split and split[1] else ("v0", "v1")
+
+
 def canonical_version(version: str) -> str:
     """Return `semver.canonical(version)`, but keep the suffix `+incompatible`. Return "" if it is invalid."""
-    suffix = "+incompatible"
-    return semver.canonical(version) + (suffix if semver.build(version) == suffix else "")
+    suffix, canonical = "+incompatible", semver.canonical(version)
+    return canonical + suffix if canonical and version.endswith(suffix) else canonical
 
 
 def is_toolchain(path: str) -> bool:

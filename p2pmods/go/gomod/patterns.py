@@ -93,30 +93,43 @@ class Patterns:
 
     text: str = ""
     also: str = ""
-    _globs: tuple[_Glob, ...] = field(init=False, compare=False, repr=False)
+    _globs: _Globs | None = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
-        globs: list[_Glob] = []
-        for glob in f"{self.text},{self.also}".split(","):
-            with suppress(MalformedData):
-                if trimmed := glob.removesuffix("/"):
-                    globs.append(_Glob(trimmed.count("/"), _compile(trimmed)))
-        object.__setattr__(self, "_globs", tuple(globs))
+        object.__setattr__(self, "_globs", _compile_list(f"{self.text},{self.also}"))
 
     def matches(self, path: str) -> bool:
         """Return whether any pattern matches a prefix of `path` that consists of whole elements."""
-        return bool(self._globs) and _matches(self, path)
+        return self._globs is not None and _matches(self._globs, path)
 
     def __bool__(self) -> bool:
-        return bool(self._globs)
+        return self._globs is not None
 
     def __str__(self) -> str:
         return self.text
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class _Globs:
+    """A compiled list. It compares by identity, which makes the cache of `_matches` several times faster."""
+
+    items: tuple[_Glob, ...]
+
+
+@lru_cache(maxsize=64)  # Commands with the same patterns then share their cached results.
+def _compile_list(text: str) -> _Globs | None:
+    """Return the valid patterns in `text`, or None if it has none."""
+    globs: list[_Glob] = []
+    for glob in text.split(","):
+        with suppress(MalformedData):
+            if trimmed := glob.removesuffix("/"):
+                globs.append(_Glob(trimmed.count("/"), _compile(trimmed)))
+    return _Globs(tuple(globs)) if globs else None
+
+
 @lru_cache(maxsize=_MATCH_CACHE_SIZE)
-def _matches(patterns: Patterns, path: str) -> bool:
-    return any(glob.matches(path) for glob in patterns._globs)
+def _matches(globs: _Globs, path: str) -> bool:
+    return any(glob.matches(path) for glob in globs.items)
 
 
 def can_match(pattern: str) -> bool:

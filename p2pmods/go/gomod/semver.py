@@ -30,13 +30,19 @@ _VERSION: Final = re.compile(
 )
 
 _Part: TypeAlias = tuple[int, int, str]  # (0, length, digits) or (1, 0, text), so that numbers sort before text.
-SortKey: TypeAlias = tuple[int, tuple[_Part, ...], int, tuple[_Part, ...]]
+SortKey: TypeAlias = tuple[int, tuple[int | str, ...], int, tuple[_Part, ...]]
 _INVALID: Final[SortKey] = (0, (), 0, ())
 
 
 def is_valid(version: str) -> bool:
     """Return whether `version` is a semantic version or a shorthand."""
     return _VERSION.fullmatch(version) is not None
+
+
+def canonical_major(version: str) -> str:
+    """Return `major(version)` if `version` equals `canonical(version)`, or else ""."""
+    found = _VERSION.fullmatch(version)
+    return f"v{found['major']}" if found and found["patch"] and not found["build"] else ""
 
 
 def canonical(version: str) -> str:
@@ -79,11 +85,12 @@ def sort_key(version: str) -> SortKey:
     found = _VERSION.fullmatch(version)
     if found is None:
         return _INVALID
-    numbers = tuple(_part(found[name] or "0") for name in ("major", "minor", "patch"))
+    major, minor, patch, _, _ = found.groups("0")
+    numbers = len(major), major, len(minor), minor, len(patch), patch
     suffix = found["prerelease"]
     if suffix is None:
         return (1, numbers, 1, ())  # A release sorts after all of its pre-releases.
-    return (1, numbers, 0, tuple(_part(part) for part in suffix[1:].split(".")))
+    return (1, numbers, 0, tuple(map(_part, suffix[1:].split("."))))
 
 
 def _part(text: str) -> _Part:
@@ -105,8 +112,9 @@ def pseudo_version_time(version: str) -> datetime:
     digits = _time_digits(version)
     if digits is None:
         raise InvalidVersion("", version, "not a pseudo-version")
+    month, day, hour, minute, second = (int(digits[at : at + 2]) for at in range(4, 14, 2))
     try:
-        return datetime.strptime(digits, "%Y%m%d%H%M%S").replace(tzinfo=UTC)
+        return datetime(int(digits[:4]), month, day, hour, minute, second, tzinfo=UTC)
     except ValueError as error:
         raise InvalidVersion("", version, f"malformed time {digits!r}") from error
 
@@ -125,5 +133,5 @@ def pseudo_version_base(version: str) -> str:
 
 
 def _time_digits(version: str) -> str | None:
-    found = _PSEUDO.fullmatch(version) if is_valid(version) else None
-    return found["time"] if found else None
+    found = _PSEUDO.fullmatch(version)
+    return found["time"] if found and is_valid(version) else None

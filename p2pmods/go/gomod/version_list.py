@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion, MalformedData
 from p2pmods.go.gomod import semver
 from p2pmods.go.gomod.info import MAX_VERSION, parse_time
-from p2pmods.go.gomod.paths import check_module_version, check_path
+from p2pmods.go.gomod.paths import check_module_version, check_path, is_usual_version
 from p2pmods.go.gomod.semver import is_pseudo_version, pseudo_version_time
 from p2pmods.go.gomod.whitespace import fields
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
 MAX_LIST: Final = 8 << 20  # Bytes: about 400,000 versions. The longest public lists have under 20,000.
 MAX_LINES: Final = 400_000
@@ -64,11 +65,15 @@ def latest(versions: Iterable[str]) -> str | None:
     That is the highest release, or else the highest pre-release, or else the newest pseudo-version. The `go` command
     also ignores `+incompatible` versions if the highest compatible one has a go.mod. The caller must do that.
     """
-    ordered = sort_versions(versions)
-    tags = [version for version in ordered if not is_pseudo_version(version)]
-    releases = [version for version in tags if not semver.prerelease(version)]
-    if releases or tags:
-        return (releases or tags)[-1]
+    return latest_of_sorted(sort_versions(versions))
+
+
+def latest_of_sorted(ordered: Sequence[str]) -> str | None:
+    """Like `latest`, for versions that are in the order of `sort_versions`."""
+    releases = (version for version in reversed(ordered) if not semver.prerelease(version))
+    tags = (version for version in reversed(ordered) if not is_pseudo_version(version))
+    if (tag := next(chain(releases, tags), None)) is not None:
+        return tag
     dated = [(_pseudo_time(version), version) for version in ordered]
     return max(dated, key=lambda pair: pair[0])[1] if dated else None
 
@@ -81,6 +86,8 @@ def sort_versions(versions: Iterable[str]) -> list[str]:
 def _is_valid_version(path: str, version: str) -> bool:
     if len(version) > MAX_VERSION:
         return False
+    if is_usual_version(path, version):  # A long list would empty the cache of `check_module_version`.
+        return True
     try:
         check_module_version(path, version)
     except (InvalidPath, InvalidVersion):

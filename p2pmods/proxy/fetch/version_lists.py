@@ -49,7 +49,7 @@ from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import module_path_prefixes
 from p2pmods.go.gomod.semver import is_pseudo_version
-from p2pmods.go.gomod.version_list import format_list, parse_list, sort_versions
+from p2pmods.go.gomod.version_list import format_list, latest_of_sorted, parse_list, sort_versions
 from p2pmods.go.gomod.version_list import latest as latest_of
 from p2pmods.go.gomod.version_query import is_list_query, may_move, names_version, resolve_latest, resolve_query
 from p2pmods.go.gomod.zipdirectory import read_directory
@@ -779,7 +779,7 @@ def _canonicalize(path: str, query_key: str, body: bytes) -> tuple[bytes, list[s
     """
     if query_key == _LIST:
         listed = parse_list(body, path)
-        newest = latest_of(item.version for item in listed)
+        newest = latest_of_sorted([item.version for item in listed])
         lines = (f"{item.version} {item.time}" if item.time else item.version for item in listed)
         return "".join(f"{line}\n" for line in lines).encode(), [newest] if newest else []
     version = parse_info(body).version
