@@ -86,6 +86,12 @@ def _use_idle_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.fixture(autouse=True)
+def _follow_go_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check Go's env file more often, because a test sends its next request sooner than a new `go` process could."""
+    monkeypatch.setattr("p2pmods.go.gocmd.settings.CHECK_INTERVAL", 0.0005)
+
+
+@pytest.fixture(autouse=True)
 def _avoid_midnight() -> None:
     """Start no test in the last minute of a day in UTC, because a node counts ages in whole days."""
     if (remaining := -time.time() % 86400) < 60:

@@ -20,6 +20,7 @@ import re
 import secrets
 import unicodedata
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from p2pmods.base.errors import UserError
@@ -292,7 +293,7 @@ def _decode_addresses(data: bytes, *, has_names: bool) -> Iterable[Address]:
         yield Address(host[0], port)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Memberships:
     """The swarms that a node is a member of, according to its `swarm` setting and DATA/swarms.json.
 
@@ -334,7 +335,7 @@ class Memberships:
             f"set P2PMODS_SWARM to the team's invite, or join the public swarm with `{suggest('swarm join public')}`",
         )
 
-    @property
+    @cached_property
     def configured(self) -> PrivateSwarm | None:
         """The team that the `swarm` setting names, with its current secret, or None."""
         setting = self.setting

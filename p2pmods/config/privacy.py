@@ -426,7 +426,7 @@ def _for_public_path(lists: PrivateLists, path: str) -> PrivateLists:
 
 
 def _handling(request: CommandRequest) -> AbstractContextManager[None]:
-    return using_context(replace(current_context(), command=request))
+    return using_context(current_context()._replace(command=request))
 
 
 def _requester_lists(path: str) -> Sequence[PrivateLists] | None:

@@ -41,7 +41,7 @@ class PrivateLists:
 
     def hides(self, path: str) -> bool:
         """Return whether `path` is in any of the lists, and so must not be sent to peers."""
-        return any(patterns.matches(path) for patterns in (self.private, self.no_proxy, self.no_sumdb))
+        return self.private.matches(path) or self.no_proxy.matches(path) or self.no_sumdb.matches(path)
 
     def narrowed(self) -> PrivateLists:
         """Return the lists without the patterns that match well-known public modules, such as `*`."""

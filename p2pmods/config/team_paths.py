@@ -8,7 +8,7 @@ is hidden from peers if any of them lists it, and shared only if all of them do.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from functools import reduce
+from functools import cached_property, reduce
 from typing import TYPE_CHECKING
 
 from p2pmods.config.team_document import read_documents
@@ -39,7 +39,7 @@ def _overlap(patterns: Patterns, others: Patterns) -> str:
     )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class SharedPaths:
     """The private paths that this node's teams share.
 
@@ -109,6 +109,10 @@ class SharedPaths:
 
     def patterns(self) -> str:
         """Return the patterns that are shared with any team, except those that the `private` setting excludes."""
+        return self._patterns
+
+    @cached_property
+    def _patterns(self) -> str:
         return str(subtract_patterns(join_patterns(*map(self.shared_with, self.swarms)), self.excluded))
 
     def private_patterns(self) -> Patterns:

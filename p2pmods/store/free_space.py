@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 from contextlib import contextmanager
-from dataclasses import replace
 from shutil import disk_usage
 from typing import TYPE_CHECKING, Final
 
@@ -27,7 +26,7 @@ DEDICATED_RESERVE_SHARE: Final = 0.1  # reserve on a dedicated file system, as a
 @contextmanager
 def using_reserved_space() -> Iterator[None]:
     """Allow this block, and tasks started in it, to use the reserve, because the user wants the files stored."""
-    with using_context(replace(current_context(), uses_reserve=True)):
+    with using_context(current_context()._replace(uses_reserve=True)):
         yield
 
 

@@ -54,7 +54,9 @@ class ModuleCache:
 
     def find(self, key: FileKey) -> Path | None:
         """Return the path of the file `key`, or None. Files reached through a symbolic link are ignored."""
-        path = self.download / key.url_path
+        if not os.path.lexists(name := f"{self.download}/{key.url_path}"):  # A miss should not pay for a Path.
+            return None
+        path = Path(name)
         return path if fs.is_inside(self.download, path) else None
 
     def read_h1(self, key: FileKey) -> str | None:

@@ -340,6 +340,10 @@ class Store:
         rows = (self._core.rows.get(key, is_scan=is_scan), self._core.rows.get(key, in_module_cache=True))
         return [row for row in rows if row is not None and not row.synthesized]
 
+    def has_rows(self, module: ModuleVersion) -> bool:
+        """Return whether the index lists any file of `module`, even a pinned one. Raises StoreError."""
+        return bool(self.side_tables.pinned(module)) or self.file_rows.has_version(module)
+
     def has(self, key: FileKey) -> bool:
         """Return whether `filter_stored` would include `key`. A `get` that follows reuses the query."""
         row = None if self._core.marks.lookup(key) else self._core.rows.get(key)

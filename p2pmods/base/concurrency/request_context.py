@@ -15,14 +15,11 @@ work only if their contexts cannot lead to different results, and `RequestContex
 from __future__ import annotations
 
 import math
-from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     import weakref
-    from collections.abc import Iterator
     from contextlib import AbstractContextManager
 
 
@@ -49,9 +46,11 @@ class WaitingClients(Protocol):
         """Whether any client is blocked on the work."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RequestContext:
-    """The properties of the request that a task is working for."""
+class RequestContext(NamedTuple):
+    """The properties of the request that a task is working for.
+
+    It is a tuple because a download changes it several times, and a frozen dataclass is slow to copy.
+    """
 
     is_offline: bool = False  # the command was run with `--offline`
     fail_fast_timeout: float = math.inf  # seconds; see `fail_fast`
@@ -101,19 +100,24 @@ def set_context(context: RequestContext) -> None:
     _current.set(context)
 
 
-@contextmanager
-def using_context(context: RequestContext) -> Iterator[None]:
+class using_context:  # noqa: N801  # named like a function
     """Run this block, and the tasks started in it, in `context`."""
-    token = _current.set(context)
-    try:
-        yield
-    finally:
-        _current.reset(token)
+
+    __slots__ = ("_context", "_token")
+
+    def __init__(self, context: RequestContext) -> None:
+        self._context = context
+
+    def __enter__(self) -> None:
+        self._token = _current.set(self._context)
+
+    def __exit__(self, *_: object) -> None:
+        _current.reset(self._token)
 
 
 def offline_command(is_offline: bool) -> AbstractContextManager[None]:
     """Set whether this block, and the tasks started in it, serve a command that was run with `--offline`."""
-    return using_context(replace(_current.get(), is_offline=is_offline))
+    return using_context(_current.get()._replace(is_offline=is_offline))
 
 
 def is_command_offline() -> bool:
@@ -123,12 +127,12 @@ def is_command_offline() -> bool:
 
 def version_control(*, is_allowed: bool) -> AbstractContextManager[None]:
     """Set whether this block, and the tasks started in it, may download from version control."""
-    return using_context(replace(_current.get(), may_use_vcs=is_allowed))
+    return using_context(_current.get()._replace(may_use_vcs=is_allowed))
 
 
 def unattended() -> AbstractContextManager[None]:
     """Keep this block, and the tasks started in it, from running version control or a credential command."""
-    return using_context(replace(_current.get(), may_use_vcs=False, may_prompt=False))
+    return using_context(_current.get()._replace(may_use_vcs=False, may_prompt=False))
 
 
 def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:
@@ -138,7 +142,7 @@ def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:
     connecting; the default, 0, fails at once. A caller with no source left should retry with `math.inf`, because the
     connection may only be slow.
     """
-    return using_context(replace(_current.get(), fail_fast_timeout=timeout))
+    return using_context(_current.get()._replace(fail_fast_timeout=timeout))
 
 
 def fail_fast_timeout() -> float:

@@ -188,8 +188,11 @@ async def open_tasks() -> AsyncIterator[Tasks]:
 
 
 async def _run_isolated(work: Callable[..., Awaitable[object]], args: tuple[object, ...]) -> None:
-    with error_boundary("background task", task=_name(work)):
+    try:
         await work(*args)
+    except BaseException:  # Every download has a task, so the boundary is created only when it is needed.
+        with error_boundary("background task", task=_name(work)):
+            raise
 
 
 async def _start_isolated(

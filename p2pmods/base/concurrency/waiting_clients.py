@@ -20,7 +20,6 @@ from __future__ import annotations
 import math
 import weakref
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
 import trio
@@ -53,7 +52,7 @@ class Waiters:
 
     def attach_current_task(self) -> None:
         """Assign the calling task, and the tasks that it starts, to this work."""
-        set_context(replace(current_context(), waiters=self))
+        set_context(current_context()._replace(waiters=self))
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
@@ -113,11 +112,11 @@ def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
 
     Background work that uses this must set a deadline of its own.
     """
-    context = context or replace(current_context(), started_at=math.inf)
+    context = context or current_context()._replace(started_at=math.inf)
     client = Waiters()
     client._add_clients(+1)
     try:
-        with using_context(replace(context, waiters=client)):
+        with using_context(context._replace(waiters=client)):
             yield
     finally:
         client._add_clients(-1)
@@ -130,7 +129,8 @@ def current_waiters() -> Waiters | None:
 
 def has_waiting_client() -> bool:
     """Return whether a client is waiting for the calling task's work."""
-    return waiting_client_check()()
+    waiters = current_context().waiters
+    return waiters is not None and waiters.has_clients
 
 
 def waiting_client_check() -> Callable[[], bool]:

@@ -124,7 +124,7 @@ class Marks:
     def lookup(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
         """Return all marks on a version, or the marks that apply to one of its files."""
         module, kind = (subject, None) if isinstance(subject, ModuleVersion) else (subject.module, subject.kind)
-        marks = tuple(self._saved.get(module.path, {}).get(module.version, {}).values())
+        marks = tuple(saved.get(module.version, {}).values()) if (saved := self._saved.get(module.path)) else ()
         if marks and kind is not None:
             marks = tuple(mark for mark in marks if kind in mark.state.kinds)
         if kind in (None, FileKind.ZIP) and (reason := self.rules().denial(module)) is not None:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 MAX_ENV_FILE_SIZE: Final = 1 << 20  # bytes; `go` typically writes a few hundred
 CHANGE_GRACE_DURATION: Final = 2.0  # seconds after a change during which the old values also apply
 # Seconds between checks of the files; a command that follows `go env -w` takes longer to start.
-CHECK_INTERVAL: Final = 0.0005
+CHECK_INTERVAL: Final = 0.002
 _STANDARD_GOROOTS: Final = ("/usr/local/go", "/usr/lib/go", "/opt/homebrew/opt/go/libexec", r"C:\Program Files\Go")
 
 

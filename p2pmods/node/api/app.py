@@ -232,7 +232,8 @@ class App:
 
 def _without_mark(path: str) -> str:
     """Return `path` without FALLBACK_MARK, but with any token that precedes it."""
-    return _MARK.sub(r"\1", path, count=1)
+    mark = _MARK.match(path)
+    return path if mark is None else mark[1] + path[mark.end() :]
 
 
 def _split_token(path: str) -> tuple[str, str]:

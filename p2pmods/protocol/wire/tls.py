@@ -37,6 +37,7 @@ class TlsMachine:
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_hostname
         )
         self.has_ended = False  # the peer has signaled the end of the stream
+        self._has_failed = False
 
     def handshake(self) -> bool:
         """Advance the handshake. Return True if it is complete, or False if more data must be exchanged.
@@ -67,7 +68,7 @@ class TlsMachine:
         """
         count = 0
         try:
-            while count < len(buffer):
+            while count < len(buffer) and self._can_read():
                 size = cast("int", self.object.read(len(buffer) - count, buffer[count:]))
                 if not size:
                     self.has_ended = True
@@ -78,10 +79,15 @@ class TlsMachine:
         except ssl.SSLZeroReturnError:
             self.has_ended = True
         except ssl.SSLError as error:
+            self._has_failed = True
             if not count:  # otherwise the next call raises it
                 _raise_if_truncated(error)
                 raise
         return count
+
+    def _can_read(self) -> bool:
+        """Return False if a read would only raise SSLWantReadError, which costs more than reading a record."""
+        return bool(self._incoming.pending or self._incoming.eof or self._has_failed or self.object.pending())
 
     @property
     def has_input(self) -> bool:

@@ -51,6 +51,8 @@ class MemorySumdbCache(SumdbDirectory):
         self.bytes = 0
 
     def read(self, path: Path | str, limit: int) -> bytes | None:
+        if not self._files:
+            return None
         path = Path(path)
         with self._lock:
             data = self._files.get(path)

@@ -237,6 +237,9 @@ class Prover:
 
     async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
         """Attach `proof` to the cached files of `module`, and stop serving those that it contradicts."""
+        with suppress(StoreError):
+            if not self._store.has_rows(module):  # If its files are still queued, `on_committed` attaches it.
+                return
         for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
             self._unproven_deliveries.forget(key)
 

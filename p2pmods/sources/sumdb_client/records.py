@@ -14,7 +14,7 @@ from p2pmods.base.errors import MalformedData, PeerError, SourceError, StoreErro
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.sumdb.consistency import check_record
 from p2pmods.go.sumdb.records import Record, RecordHashes, format_lookup, parse_lookup, record_hashes
-from p2pmods.go.sumdb.tlog import open_head
+from p2pmods.go.sumdb.tlog import TreeHead, open_head
 from p2pmods.sources.sumdb_client.bucket_source import BucketLog
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.upstream_source import LogSource
     from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
 
+MAX_OPENED_HEADS: Final = 64  # Notes whose signatures need no second check. A thousand lookups have a few dozen.
 MAX_ATTEMPTS: Final = 2  # Lookups if the response fails verification. The source itself retries failed requests.
 
 
@@ -64,6 +65,7 @@ class RecordCache:
         self._heads = heads
         self._singleflight: Singleflight[ProvenRecord] = Singleflight(nursery, (SourceError, SumdbError))
         self._proven: BoundedDict[ModuleVersion, ProvenRecord] = BoundedDict(log.limits.max_cached_records)
+        self._opened_heads: BoundedDict[bytes, TreeHead] = BoundedDict(MAX_OPENED_HEADS)
         self.count = 0
 
     def cached(self, module: ModuleVersion) -> ProvenRecord | None:
@@ -145,7 +147,7 @@ class RecordCache:
         """Verify a lookup response and store its record. Raises MalformedData if verification fails."""
         record, note = parse_lookup(response)
         hashes = record_hashes(record, module)
-        head = open_head(note, self._verifier)
+        head = self._open_head(note)
         await self._heads.advance_to_record(record.id, head, source, local_only=local_only)
         if isinstance(source, BucketLog):
             # A bucket collects thousands of old heads, and checking each would cost tiles from the upstream. The
@@ -161,6 +163,11 @@ class RecordCache:
                 await self._heads.store_if_oldest(head, record.id)
         await self._store(module, record)
         return self._remember(module, ProvenRecord(record, hashes))
+
+    def _open_head(self, note: bytes) -> TreeHead:
+        head = self._opened_heads.get(note) or open_head(note, self._verifier)
+        self._opened_heads[head.note] = head  # Unlike `note`, this has nothing that a peer could have added.
+        return head
 
     async def _store(self, module: ModuleVersion, record: Record) -> None:
         """Store the record with the current head's note. If the disk is full, the record is still used."""

@@ -82,9 +82,11 @@ class SumdbAccess:
             return full[: int(match[2]) * _HASH_SIZE]
 
     async def _route(self, name: str, url: str | None) -> _Route:
+        if (route := self._cached_route(name, url)) is not None:
+            return route
         if self._reachability.is_network_down:
             # Skip the lock: one request may try the host, and the others must fail fast.
-            return self._cached_route(name, url) or await self._refresh_route(name, url)
+            return await self._refresh_route(name, url)
         async with self._route_lock:
             return self._cached_route(name, url) or await self._refresh_route(name, url)
 

@@ -117,10 +117,10 @@ def stream_regular(path: Path | str) -> BinaryIO:
 
 def is_inside(root: Path, path: Path) -> bool:
     """Return whether `path` is a regular file under `root`, with no symbolic link between the two."""
-    level = root
+    level = os.fspath(root)
     try:
         for name in path.parent.relative_to(root).parts:
-            level /= name
+            level = os.path.join(level, name)  # noqa: PTH118  # A Path would cost more than the lstat.
             if not stat.S_ISDIR(os.lstat(level).st_mode):
                 return False
         return is_regular(os.lstat(path))

@@ -67,7 +67,10 @@ class SumdbDirectory:
         self.root = root
 
     def tile_path(self, tile: Tile) -> Path:
-        return self.root / "tile" / tile.path
+        return Path(self._tile_name(tile))
+
+    def _tile_name(self, tile: Tile) -> str:
+        return f"{self.root}/tile/{tile.path}"
 
     def lookup_path(self, module: ModuleVersion) -> Path:
         return Path(self._lookup_name(module))
@@ -82,7 +85,7 @@ class SumdbDirectory:
         The exact file comes first, then the full tile, then wider partial tiles.
         """
         for candidate in self._candidates(tile):
-            data = self.read(self.tile_path(candidate), candidate.size)
+            data = self.read(self._tile_name(candidate), candidate.size)
             if data is not None and len(data) == candidate.size:
                 yield data[: tile.size]
 
@@ -216,7 +219,7 @@ class SumdbFiles(SumdbDirectory):
     def _has_tile(self, tile: Tile, data: bytes) -> bool:
         """Return whether the hashes `data` are stored, as this tile or as a prefix of its full tile."""
         for candidate in dict.fromkeys((tile, tile.full)):
-            stored = self.read(self.tile_path(candidate), candidate.size)
+            stored = self.read(self._tile_name(candidate), candidate.size)
             if stored is not None and len(stored) == candidate.size and stored.startswith(data):
                 return True
         return False

@@ -118,6 +118,11 @@ class FileRows:
 
         return self._database.query(query)
 
+    def has_version(self, module: ModuleVersion) -> bool:
+        """Return whether the store or the module cache has a row for any file of `module`."""
+        sql = "SELECT 1 FROM files WHERE path = ? AND version = ? LIMIT 1"
+        return bool(self._database.read(sql, (module.path, module.version)))
+
     def delta(self, stored: StoredFile) -> Delta | None:
         """Return how a zip was built, if it came by delta download. To keep lookups quick, `get` leaves this out."""
         read, module = self._database.read, stored.key.module

@@ -68,6 +68,7 @@ class TruncatedConnection:
 def test_truncation_raises_the_same_error_in_every_python() -> None:
     machine = TlsMachine(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), server_hostname="example.org")
     machine.object = TruncatedConnection()  # type: ignore[assignment]
+    machine.receive(b"")
     with pytest.raises(ssl.SSLEOFError):
         machine.handshake()
     with pytest.raises(ssl.SSLEOFError):

@@ -15,6 +15,7 @@ import socket
 import ssl
 import sys
 from contextlib import suppress
+from functools import cached_property
 from typing import Final, Protocol
 
 import trio
@@ -75,8 +76,12 @@ class TcpStream:
         _enable_keepalive(sock)
         self._sock = sock
         self._buffer = _new_buffer()
+        self._awaits_reply = False
 
     async def receive(self, expected: int = 0) -> memoryview:
+        if self._awaits_reply:  # It cannot have arrived yet.
+            self._awaits_reply = False
+            return self._buffer[: await self._wait_and_receive()]
         if expected > _MAX_TLS_RECORD and _HAS_LOW_WATER_MARK:
             await self._wait_for_batch(min(expected, READ_SIZE))
             with suppress(BlockingIOError):
@@ -111,6 +116,7 @@ class TcpStream:
                 continue
 
     async def send(self, data: bytes) -> None:
+        self._awaits_reply = True
         rest = memoryview(data)
         while rest:
             try:
@@ -118,7 +124,7 @@ class TcpStream:
             except BlockingIOError:
                 await trio.lowlevel.wait_writable(self._sock)
 
-    @property
+    @cached_property
     def server(self) -> str:
         try:
             return str(self._sock.getpeername()[0])
