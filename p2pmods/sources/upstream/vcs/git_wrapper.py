@@ -3,6 +3,8 @@
 A `go` process lists a repository's refs once, and fetches its whole history at most once. The node starts a process
 for each request, so the script remembers both steps for as long as the client's command runs. It passes every
 command line that it does not know to Git unchanged. Without it, as on Windows, each run repeats those steps.
+
+The script also saves a round trip in each shallow fetch, which makes up for starting the processes.
 """
 
 from __future__ import annotations
@@ -28,11 +30,16 @@ clone=${PWD##*/}
 memo=$P2PMODS_GIT_MEMO/$clone
 
 list_refs_once() {
+    [ -f "$memo.refs" ] && return
     exec 9>>"$memo.lock"  # shows RouteFinder which runs wait for each other
-    has_waited=
+    has_waited=1
+    [ -f "$memo.failed" ] && has_waited=  # That failure came before this run.
+    tool flock 9 2>/dev/null  # Where this program is missing, the loop does the waiting.
     until [ -f "$memo.refs" ] || tool ln -s $$ "$memo.pid" 2>/dev/null; do
         has_waited=1
-        kill -0 "$(tool readlink "$memo.pid")" 2>/dev/null && tool sleep 0.02 || break
+        holder=$(tool readlink "$memo.pid")
+        kill -0 "$holder" 2>/dev/null || break
+        while [ -h "$memo.pid" ] && kill -0 "$holder" 2>/dev/null; do tool sleep 0.02 || break 2; done
     done
     [ -f "$memo.refs" ] && return
     trap 'tool rm -f "$memo.pid"' EXIT
@@ -62,6 +69,39 @@ unshallow_without_resending() {
 
 local_tags() { git --git-dir=. for-each-ref --format='%(objectname)%09%(refname)' refs/tags; }
 
+# Prints the refspec $1 with a hash as its source, and likewise the new tags of its commit, which Git would follow.
+# For any other new tag, it prints only the commit.
+plan_fetch() {
+    local_tags | tool awk -v source="${1%%:*}" -v target="${1#*:}" '
+        NR == FNR && ($1 !~ /^[0-9a-f]+$/ || $2 ~ /[*?:[]/) { is_invalid = 1 }
+        NR == FNR { if (!sub(/\^[{][}]$/, "", $2)) object[$2] = $1; commit[$2] = $1 ""; next }
+        { is_local[$2] = 1 }
+        END {
+            if (source == object["HEAD"] "") source = "HEAD"
+            if (is_invalid || !(source in commit)) exit 1
+            print object[source] ":" target
+            for (ref in object) if (ref ~ /^refs\/tags\// && ref != source && !(ref in is_local)) {
+                if (commit[ref] != commit[source]) print commit[ref]
+                else if (++count > 500) exit 1  # The command line could get too long.
+                else print object[ref] ":" ref
+            }
+        }' "$memo.refs" -
+}
+
+# A fetch by name lists the host's tags again, which takes a round trip. This returns only if that is necessary.
+fetch_by_hash() {
+    plan=$(plan_fetch "$1" 2>/dev/null) || return
+    wanted=${plan%%:*}
+    found=$(printf '%s\n' "$wanted" "$plan" | tool grep -v : | git --git-dir=. cat-file --batch-check) || return
+    case $found in
+    "$wanted commit "* | "$wanted tag "*)  # Another run fetched it while `go` waited for the clone's lock.
+        git --git-dir=. update-ref "${1#*:}" "$wanted" && exit ;;
+    *" commit "* | *" tree "* | *" blob "*) ;;  # Git would also follow a new tag of an older commit.
+    *)
+        exec git -c protocol.version=2 fetch -f --depth=1 --no-tags origin $(printf '%s\n' "$plan" | tool grep :) ;;
+    esac
+}
+
 delete_stale_tags() {
     local_tags | tool grep -vxFf "$memo.refs" | while read -r hash ref; do
         git --git-dir=. update-ref -d "$ref" "$hash"
@@ -88,6 +128,9 @@ case "$*" in
     [ "$P2PMODS_GIT_REFERENCE" ] && exec git "$@"  # This is not the clone of the other runs.
     git "$@" && : >"$memo.fetched"
     exit ;;
+"-c protocol.version=2 fetch -f --depth=1 "*"origin "* | "fetch -f --depth=1 origin "*)
+    for refspec; do :; done
+    [ "$P2PMODS_GIT_REFERENCE" ] || fetch_by_hash "$refspec" ;;
 "fetch --unshallow "*" origin")
     unshallow_without_resending 2>/dev/null && exit ;;
 "tag -l")  # If this prints nothing, `go` asks the host for the tag's commit.
@@ -120,9 +163,10 @@ def wrap_git(
     if not os.access("/bin/sh", os.X_OK):
         return {}
     script = directory / "bin" / "git"
-    script.parent.mkdir(exist_ok=True)
-    script.write_text(_SCRIPT)
-    script.chmod(0o700)
+    if not os.access(script, os.X_OK):
+        script.parent.mkdir(exist_ok=True)
+        script.write_text(_SCRIPT)
+        script.chmod(0o700)
     if not os.access(script, os.X_OK):  # The file system is mounted with `noexec`.
         return {}
     memo.mkdir(exist_ok=True)
