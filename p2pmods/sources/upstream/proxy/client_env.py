@@ -9,7 +9,6 @@ The environment is discarded when the session has ended, and the downloads and t
 
 from __future__ import annotations
 
-import os
 import time
 from functools import cached_property, partial
 from itertools import count
@@ -29,8 +28,9 @@ if TYPE_CHECKING:
 
 MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
 
-# The `go` command runs one download per processor.
-MAX_DOWNLOADS: Final = min(max(os.cpu_count() or 1, 4), 16)
+# The `go` command searches for one import per processor, and requests all prefixes of each at once. Those runs mostly
+# wait for the network, so this limit is only meant to bound their memory.
+MAX_DOWNLOADS: Final = 64
 _numbers: Final = count(1)
 
 
@@ -52,6 +52,7 @@ class ClientEnvironment:
         self.reachability = HostReachability()
         self.limiter = trio.CapacityLimiter(MAX_DOWNLOADS)
         self.go_settings: Mapping[str, str] | None = None  # cached here by VersionControl after it has run `go env`
+        self.go_settings_lock = trio.Lock()
 
     def __repr__(self) -> str:
         return f"<ClientEnvironment {self.number}>"  # never reveal the variables

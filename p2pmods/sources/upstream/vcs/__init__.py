@@ -2,5 +2,5 @@
 
 Start with `client.py`. `checkouts.py` manages the temporary directories, and `env.py` builds the command's
 environment. `errors.py` classifies its error messages and keeps it away from internal hosts. `routes.py` finds
-the connections that it is waiting for.
+the connections that it is waiting for, and `handover.py` keeps a run with a late host for the next attempt.
 """

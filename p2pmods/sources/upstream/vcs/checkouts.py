@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 
 _PREFIX: Final = "vcs-"
+EXCESS_IDLE_TIMEOUT: Final = 10.0  # seconds
 
 
 @dataclass(slots=True, eq=False)
@@ -60,7 +61,8 @@ class Checkout:
 class Checkouts:
     """A cache of checkouts, since the `.mod` and the zip of a version are often requested soon after its `.info`.
 
-    It keeps at most `max_idle` idle checkouts, each for `idle_timeout` seconds.
+    It keeps the `max_idle` most recently used checkouts for `idle_timeout` seconds. The others get only
+    EXCESS_IDLE_TIMEOUT, in which a command that works on many modules at once requests their remaining files.
     """
 
     def __init__(self, parent: Path, *, idle_timeout: float, max_idle: int) -> None:
@@ -73,6 +75,7 @@ class Checkouts:
         self._memos: dict[weakref.ref[ClientEnvironment], Path] = {}
         self._sweep_lock = trio.Lock()
         self._swept = False
+        self._released = trio.Event()
 
     @asynccontextmanager
     async def use(self, path: str, owner: int = 0) -> AsyncIterator[Checkout]:
@@ -127,6 +130,7 @@ class Checkouts:
     def _drop_user(self, checkout: Checkout) -> None:
         checkout.users -= 1
         checkout.idle_since = trio.current_time()
+        self._released.set()
         if checkout.is_tainted and not checkout.users:
             self._tainted.append(checkout)
 
@@ -145,21 +149,28 @@ class Checkouts:
                 self._swept = True
 
     async def expire(self) -> None:
-        """Remove the checkouts that are tainted, have been idle for too long, or exceed `max_idle`."""
+        """Remove the checkouts that are tainted or have been idle for too long."""
         now = trio.current_time()
-        idle = sorted((c for c in self._checkouts.values() if not c.users), key=lambda c: c.idle_since)
-        excess = max(len(idle) - self._max_idle, 0)
         tainted, self._tainted = self._tainted, []
-        await self._remove(
-            tainted + idle[:excess] + [c for c in idle[excess:] if now - c.idle_since >= self._idle_timeout]
-        )
+        await self._remove(tainted + [checkout for checkout, expiry in self._expiries().items() if expiry <= now])
         await self._remove_memos([client_env for client_env in self._memos if client_env() is None])
 
-    def next_expiry(self) -> float:
-        """Return the trio time at which the next checkout expires, or infinity if none is idle."""
-        return min(
-            (c.idle_since + self._idle_timeout for c in self._checkouts.values() if not c.users), default=float("inf")
-        )
+    async def wait_for_expiry(self) -> None:
+        """Wait until a checkout expires, or for `idle_timeout` seconds at most."""
+        with trio.move_on_after(self._idle_timeout) as scope:
+            while True:
+                scope.deadline = min([scope.deadline, *self._expiries().values()])
+                self._released = trio.Event()
+                await self._released.wait()
+
+    def _expiries(self) -> dict[Checkout, float]:
+        """Return the trio time at which each idle checkout expires."""
+        idle = sorted((c for c in self._checkouts.values() if not c.users), key=lambda c: -c.idle_since)
+        excess_timeout = min(self._idle_timeout, EXCESS_IDLE_TIMEOUT)
+        return {
+            checkout: checkout.idle_since + (self._idle_timeout if rank < self._max_idle else excess_timeout)
+            for rank, checkout in enumerate(idle)
+        }
 
     async def aclose(self) -> None:
         """Remove all checkouts, even those in use."""

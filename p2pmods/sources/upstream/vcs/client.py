@@ -6,11 +6,11 @@ import json
 import math
 import os
 import re
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn, TypeVar
 
 import structlog
 import trio
@@ -35,7 +35,7 @@ from p2pmods.sources.upstream.errors import (
     UpstreamUnavailable,
 )
 from p2pmods.sources.upstream.limits import ResourceKind
-from p2pmods.sources.upstream.proxy.client_env import MAX_DOWNLOADS, ClientEnvironment, client_env_for
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_env_for
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
 from p2pmods.sources.upstream.vcs.clones import attach, evict, repair
 from p2pmods.sources.upstream.vcs.discovery import ImportTags
@@ -48,11 +48,12 @@ from p2pmods.sources.upstream.vcs.env import (
 )
 from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
 from p2pmods.sources.upstream.vcs.git_wrapper import override_for_go, wrap_git
-from p2pmods.sources.upstream.vcs.routes import RouteFinder
+from p2pmods.sources.upstream.vcs.handover import Handovers, offer_handover
+from p2pmods.sources.upstream.vcs.routes import InspectionQueue, RouteFinder
 from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Hashable, Mapping
 
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.proxy.host_liveness import HostChecker
@@ -67,6 +68,8 @@ _CLONE_FAILURE: Final = re.compile(
     rb"\.lock': File exists|'origin' does not appear|not a git repository|dubious ownership|is corrupt|bad object"
     rb"|signal: (killed|terminated)|exit status (137|143)|codehost\.WorkDir|insufficient permission"
 )
+# The usual results of a prefix probe. A damaged clone fails earlier, with Git's own message.
+_NO_SUCH_MODULE: Final = re.compile(rb' import path "|no matching versions|unknown revision')
 _NO_DIALOGS: Final = {"SSH_ASKPASS_REQUIRE": "never", "GCM_INTERACTIVE": "never"}
 _MAX_CLONE_ATTEMPTS: Final = 2  # runs with the lasting clones, before one with a temporary clone
 
@@ -81,7 +84,7 @@ class VcsLimits:
 
     run_timeout: float = 600.0  # for one run of `go`, including a clone, while no client is waiting
     # In the node's own environment. Each client environment has its own limit.
-    max_concurrent_runs: int = MAX_DOWNLOADS
+    max_concurrent_runs: int = min(max(os.cpu_count() or 1, 4), 16)
     checkout_idle_timeout: float = 60.0
     max_idle_checkouts: int = 6
     tag_check_timeout: float = 120.0
@@ -142,7 +145,10 @@ class VersionControl:
         self._read_go_settings = settings
         self._node_url = node_url
         self._host_checker = host_checker
+        self._handovers = Handovers()
+        self._inspections = InspectionQueue(reachability)
         self._settings: Mapping[str, str] | None = None
+        self._settings_lock = trio.Lock()
         self._git_http: tuple[tuple[str, str], ...] = ()
         self._limiter = trio.CapacityLimiter(self._limits.max_concurrent_runs)
         self._checkouts = Checkouts(
@@ -154,7 +160,8 @@ class VersionControl:
     async def fetch_file(self, key: FileKey, sink: Sink) -> None:
         """Download one file of a module version into an empty sink."""
         module = str(key.module)
-        async with self._checkout(key.module.path) as (checkout, client_env):
+
+        async def download(checkout: Checkout, client_env: ClientEnvironment | None) -> BinaryIO:
             file = checkout.downloads / key.url_path
             if not file.is_file():
                 arguments = ["mod", "download", "-json"] if key.kind is FileKind.ZIP else ["list", "-m", "-json"]
@@ -165,7 +172,11 @@ class VersionControl:
                     if newer is None:
                         raise
                     await self._run(checkout, client_env, [*arguments, module], newer)
-            await self._copy_to_sink(file, ResourceKind[key.kind.name], sink)
+            return _open_download(file, ResourceKind[key.kind.name])
+
+        with await self._in_checkout(key.module.path, key, download, close=lambda file: file.close()) as opened:
+            while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
+                sink.write(data)
 
     async def versions(self, path: str) -> bytes:
         """Return the body of `@v/list`, including retracted versions."""
@@ -232,15 +243,14 @@ class VersionControl:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove expired checkouts and excess clones until canceled, and then remove all checkouts."""
-        task_status.started()
         try:
-            while True:
-                await trio.sleep_until(
-                    min(self._checkouts.next_expiry(), trio.current_time() + self._limits.checkout_idle_timeout)
-                )
-                await self._checkouts.expire()
-                self._log_long_runs()
-                await self._evict_clones()
+            async with self._handovers.running():
+                task_status.started()
+                while True:
+                    await self._checkouts.wait_for_expiry()
+                    await self._checkouts.expire()
+                    self._log_long_runs()
+                    await self._evict_clones()
         finally:
             await self.aclose()
 
@@ -263,8 +273,14 @@ class VersionControl:
         """Remove all checkouts. This is needed only if `run` is not used."""
         await self._checkouts.aclose()
 
-    @asynccontextmanager
-    async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, ClientEnvironment | None]]:
+    async def _in_checkout(
+        self,
+        path: str,
+        request: Hashable,
+        work: Callable[[Checkout, ClientEnvironment | None], Awaitable[T]],
+        close: Callable[[T], object] = lambda _: None,
+    ) -> T:
+        """Call `work` with the checkout for module `path`. See `Handovers.run` for `request` and `close`."""
         check_path(path)
         client_env = client_env_for(path)
         started = trio.current_time()
@@ -275,9 +291,16 @@ class VersionControl:
             await self._run_checked(path, partial(self._host_guard.check, path))
         elif client_env.reachability.begin_attempt(path, now=started):
             raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
+        owner = 0 if client_env is None else client_env.number
+
+        async def locked_work() -> T:
+            async with self._checkouts.use(path, owner) as checkout:
+                return await work(checkout, client_env)
+
         try:
-            async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
-                yield checkout, client_env
+            if client_env is None or not client_env.is_one_command:  # Another command must not get old refs.
+                return await locked_work()
+            return await self._handovers.run((path, owner), request, locked_work, close)
         except Unresponsive:
             # Finding the route takes a run of `go`, which the command's other requests for this path can skip.
             if client_env is not None and is_fail_fast():
@@ -285,13 +308,14 @@ class VersionControl:
             raise
 
     async def _go_list(self, path: str, *arguments: str) -> dict[str, Any]:
-        async with self._checkout(path) as (checkout, client_env):
+        async def run(checkout: Checkout, client_env: ClientEnvironment | None) -> Completed:
             try:
-                result = await self._run(checkout, client_env, ["list", "-m", "-json", *arguments])
+                return await self._run(checkout, client_env, ["list", "-m", "-json", *arguments])
             except UpstreamRefused as error:
                 error.is_skippable = error.is_skippable or await self._is_skipped_by_go(checkout, client_env)
                 raise
-        return _parse_json(result.stdout)
+
+        return _parse_json((await self._in_checkout(path, arguments, run)).stdout)
 
     async def _is_skipped_by_go(self, checkout: Checkout, client_env: ClientEnvironment | None) -> bool:
         """Return whether `go` treats a repository that has refused Git as one that does not exist.
@@ -387,7 +411,7 @@ class VersionControl:
                 if client_env is None:
                     self._clones_fit_in = math.inf
                 with trio.CancelScope(shield=True):
-                    if result is None or result.status != 0:
+                    if result is None or (result.status != 0 and not _NO_SUCH_MODULE.search(result.stderr)):
                         is_intact &= not await trio.to_thread.run_sync(repair, clones)
                     if result is not None and result.status != 0:
                         is_intact &= _CLONE_FAILURE.search(result.stdout + result.stderr) is None
@@ -428,7 +452,7 @@ class VersionControl:
         try:
             if self._host_checker is None or not is_fail_fast():
                 return await run()
-            watch = partial(routes.fail_if_unresponsive, self._host_checker, is_outage=self._reachability.has_outage)
+            watch = partial(self._watch, routes, self._host_checker, checkout)
             return await race([Attempt(run, 0), Attempt(watch)])
         except LimitExceeded as error:
             checkout.is_tainted = True
@@ -438,6 +462,15 @@ class VersionControl:
         except BaseException:
             checkout.is_tainted = True
             raise
+
+    async def _watch(self, routes: RouteFinder, checker: HostChecker, checkout: Checkout) -> NoReturn:
+        """Raise Unresponsive if a run's host is silent, unless the run can be kept for a more patient attempt."""
+        try:
+            await routes.fail_if_unresponsive(checker, self._inspections, is_outage=self._reachability.has_outage)
+        except Unresponsive as error:
+            if not offer_handover(error, is_blocking=checkout.users > 1):
+                raise
+        await trio.sleep_forever()
 
     def _environment(
         self, checkout: Checkout, client_env: ClientEnvironment | None, settings: Mapping[str, str]
@@ -496,6 +529,10 @@ class VersionControl:
 
     async def _read_settings(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
         """Return Go's settings in `client_env`, or in the node's own environment if it is None."""
+        async with self._settings_lock if client_env is None else client_env.go_settings_lock:
+            return await self._read_settings_locked(client_env)
+
+    async def _read_settings_locked(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
         cached = self._settings if client_env is None else client_env.go_settings
         if cached is not None and Path(cached.get("GOROOT", "")).is_dir():  # An upgrade of Go may have removed it.
             return cached
@@ -531,14 +568,13 @@ class VersionControl:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
 
-    async def _copy_to_sink(self, file: Path, kind: ResourceKind, sink: Sink) -> None:
-        if not file.is_file():
-            raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
-        if file.stat().st_size > kind.max_size:
-            raise UpstreamRefused(SOURCE, f"the {file.suffix} file produced by `go` is too large")
-        with open_for_reading(file) as opened:
-            while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
-                sink.write(data)
+
+def _open_download(file: Path, kind: ResourceKind) -> BinaryIO:
+    if not file.is_file():
+        raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
+    if file.stat().st_size > kind.max_size:
+        raise UpstreamRefused(SOURCE, f"the {file.suffix} file produced by `go` is too large")
+    return open_for_reading(file)
 
 
 def _is_insecure(path: str, settings: Mapping[str, str]) -> bool:

@@ -11,11 +11,12 @@ cannot be inspected is not reported, so the node then waits as `go` would.
 
 from __future__ import annotations
 
+import math
 import os
 import subprocess
 import sys
 from collections import defaultdict
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -37,6 +38,7 @@ from p2pmods.sources.upstream.vcs.env import MAX_GIT_CONFIG
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
     from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, Route
 
@@ -44,10 +46,12 @@ if TYPE_CHECKING:
 POLL_INTERVAL: Final = 0.2
 OUTAGE_POLL_INTERVAL: Final = 0.02
 MAX_POLL_INTERVAL: Final = 1.0
+TURN_INTERVAL: Final = 0.3  # for all runs together; see `InspectionQueue`
 CONFIG_TIMEOUT: Final = 2.0  # seconds for Git or SSH to print its configuration
 # SSH writes only its version until the host has sent its own. The key exchange that follows is larger than this.
 MAX_SSH_GREETING: Final = 512
 _NO_DIALOGS: Final = {"SSH_ASKPASS_REQUIRE": "never"}
+_LOCKING_PROGRAMS: Final = ("go", "go.exe", "git", "sh", "bash")  # Systems differ in how they name the Git script.
 _PORTS: Final = {"git": 9418, "http": 80, "https": 443}
 _INSPECTION_ERRORS: Final = (psutil.Error, subprocess.SubprocessError, ValueError, *EXITING_PROCESS_ERRORS)
 
@@ -97,6 +101,36 @@ class TunnelRoute:
             await watchdog.watch(partial(wait_for_output, self.command, {**self.environ, **_NO_DIALOGS}))
 
 
+class InspectionQueue:
+    """Makes runs take turns while nothing is failing, because each look reads the machine's whole process table.
+
+    If a host is down, the first look at any of its runs finds the route, and the others follow once it is late.
+    """
+
+    def __init__(self, reachability: HostReachability) -> None:
+        self._reachability = reachability
+        self._lock = trio.StrictFIFOLock()
+        self._last_turn_at = -math.inf
+        self._pending_since: list[float] = []
+
+    @contextmanager
+    def route_pending(self) -> Iterator[None]:
+        """Record that a run is waiting for a route during this block."""
+        self._pending_since.append(started := trio.current_time())
+        try:
+            yield
+        finally:
+            self._pending_since.remove(started)
+
+    async def wait_turn(self) -> None:
+        """Wait until the calling run may be inspected."""
+        async with self._lock:
+            is_late = any(trio.current_time() - since > TURN_INTERVAL for since in self._pending_since)
+            if not (is_late or self._reachability.has_outage):
+                await trio.sleep_until(self._last_turn_at + TURN_INTERVAL)
+            self._last_turn_at = trio.current_time()
+
+
 class RouteFinder:
     """Inspects one run of `go` for a module on `host`, in the environment `environ`."""
 
@@ -113,7 +147,9 @@ class RouteFinder:
         """Record the process ID of `go`."""
         self._pid = pid
 
-    async def fail_if_unresponsive(self, checker: HostChecker, *, is_outage: bool) -> NoReturn:
+    async def fail_if_unresponsive(
+        self, checker: HostChecker, queue: InspectionQueue, *, is_outage: bool
+    ) -> NoReturn:
         """Watch the run until canceled, and raise Unresponsive if one of its routes does not respond.
 
         With `is_outage`, look often from the start, because a route may already be known to be unresponsive.
@@ -125,7 +161,8 @@ class RouteFinder:
 
         async def watch(route: Route, passed: trio.Event) -> None:
             try:
-                await checker.watch_route(route, passed)
+                with queue.route_pending():
+                    await checker.watch_route(route, passed)
             except Unresponsive as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
                 failures.append(error)
                 nursery.cancel_scope.cancel()
@@ -134,6 +171,8 @@ class RouteFinder:
             while not failures:
                 interval = OUTAGE_POLL_INTERVAL if is_outage or watched else POLL_INTERVAL
                 await trio.sleep(min(interval + (trio.current_time() - changed_at) / 4, MAX_POLL_INTERVAL))
+                if not watched:
+                    await queue.wait_turn()
                 pending = await trio.to_thread.run_sync(self._pending, abandon_on_cancel=True)
                 if pending is None:
                     continue
@@ -159,19 +198,20 @@ class RouteFinder:
             locks = _open_locks([go, *children[go.pid]])
             if children[go.pid] or locks:
                 self._has_seen_children = True
-                return set(self._below(go, children)) or set(self._of_lock_holders(go, locks))
+                runs_git = any(_program(process) == "git" for group in children.values() for process in group)
+                routes = set(self._below(go, children))
+                return routes if routes or runs_git else set(self._of_lock_holders(go, locks))
             return set(_unanswered(go, self._discovery_route(go)))
         except _INSPECTION_ERRORS:
             return None
 
     def _of_lock_holders(self, go: psutil.Process, locks: set[str]) -> Iterator[Route]:
-        """Yield the pending routes of the user's other `go` processes that may hold one of `locks`."""
+        """Yield the pending routes of the user's other processes that may hold one of `locks`."""
         for other in psutil.process_iter() if locks else ():
             with suppress(*_INSPECTION_ERRORS):
-                if other != go and other.name() in ("go", "go.exe") and other.username() == go.username():
-                    children = _descendants(other)
-                    if locks & _open_locks([other, *children[other.pid]]):
-                        yield from self._below(other, children)
+                is_candidate = other != go and other.name() in _LOCKING_PROGRAMS and other.username() == go.username()
+                if is_candidate and locks & _open_locks([other]):
+                    yield from self._below(other, _descendants(other))
 
     def _below(self, parent: psutil.Process, children: Mapping[int, list[psutil.Process]]) -> Iterator[Route]:
         """Yield the pending routes of the innermost processes, which are the ones that connect."""

@@ -82,12 +82,14 @@ async def test_only_private_modules_use_the_client_environment(vcs: VersionContr
 @pytest.mark.slow
 @posix
 async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
+    count = VcsLimits().max_concurrent_runs + 1
+    hanging = make_client_env(SLEEP="600")  # A request has only a weak reference to it.
     async with trio.open_nursery() as nursery:
-        with client_waits(client_env=make_client_env(SLEEP="600")):
-            for i in range(module.MAX_DOWNLOADS):
+        with client_waits(client_env=hanging):
+            for i in range(count):
                 nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
         with trio.fail_after(60):
-            await wait_until(lambda: len(vcs._run_started_at) >= module.MAX_DOWNLOADS, timeout=60)
+            await wait_until(lambda: len(vcs._run_started_at) >= count, timeout=60)
             assert await environ_for(vcs, SECRET)
         nursery.cancel_scope.cancel()
 

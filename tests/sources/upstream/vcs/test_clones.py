@@ -22,7 +22,9 @@ from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.sources.upstream.vcs import clones
+from p2pmods.sources.upstream.vcs.checkouts import EXCESS_IDLE_TIMEOUT, Checkouts
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
+from p2pmods.sources.upstream.vcs.env import read_go_settings
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 from p2pmods.store.datadir.fs import remove_tree
 from simulations.virtual.git_repos import git
@@ -34,6 +36,8 @@ from tests.sources.upstream.vcs.test_client import fetch, resolve_nothing
 if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager
+
+    from trio.testing import MockClock
 
     from tests.world import World
 
@@ -105,9 +109,86 @@ async def test_the_history_is_sent_only_once(host: MeteredHost, seed: int) -> No
     assert len(host.take_sent()) < 400_000
 
 
+async def clone_state(environ: dict[str, str]) -> bytes:
+    """Return the commits, branches and tags of a machine's clone. They decide which pseudo-versions `go` chooses."""
+    (clone,) = await trio.Path(environ["GOMODCACHE"]).glob("cache/vcs/*/")
+    script = "git rev-list --all | sort; git for-each-ref refs/heads refs/tags"
+    return (await trio.run_process(["sh", "-c", script], cwd=clone, capture_stdout=True)).stdout
+
+
 @with_git
-async def test_runs_that_wait_for_a_listing_share_its_failure(host: MeteredHost) -> None:
-    vcs, ada = make_vcs(host), host.machine("ada")
+@pytest.mark.parametrize("seed", seeds(1))
+async def test_fetches_leave_the_same_clone_as_go_alone_for_fewer_bytes(host: MeteredHost, seed: int) -> None:
+    rng, vcs, ada, twin = Random(seed), make_vcs(host), host.machine("ada"), host.machine("twin")
+    saved = 0
+    for minor in range(1, 7):
+        host.commit(LIB, {"n": str(minor)})
+        tags = {f"v1.{minor}.0": "HEAD", f"api/v1.{minor}.0": "HEAD", f"v1.{minor - 1}.1": "HEAD~"}
+        chosen = rng.sample(list(tags), rng.randint(0, 3))
+        for tag in chosen:
+            git(host.repository, "tag", *rng.choice([(), ("-m", "note")]), tag, tags[tag])
+        query = rng.choice([*chosen, "latest", "main"])
+        expected = await go(twin, "list", "-m", f"{LIB}@{query}")
+        saved += len(host.take_sent())
+        with command(ada):
+            assert await resolve(vcs, query) == expected.split()[1]
+        saved -= len(host.take_sent())
+        assert await clone_state(ada) == await clone_state(twin)
+    assert saved > 0
+
+
+@with_git
+async def test_the_probes_for_a_package_share_their_work(host: MeteredHost) -> None:
+    reads: list[object] = []
+    vcs = make_vcs(host, settings=lambda environ: reads.append(environ) or read_go_settings(environ))
+
+    async def probe(path: str) -> None:
+        with pytest.raises(NotFound):
+            await vcs.versions(path)
+
+    with command(host.machine("ada")):
+        async with trio.open_nursery() as nursery:
+            for depth in range(1, 5):
+                nursery.start_soon(probe, LIB + "/p" * depth)
+    assert host.take_sent().count(b"packfile") == 1
+    assert len(reads) == 1
+
+
+@with_git
+@pytest.mark.parametrize("line", ["--upload-pack=x\trefs/tags/a", "COMMIT\trefs/tags/*", "COMMIT\trefs/tags/a:b"])
+async def test_an_invalid_ref_from_the_host_does_not_reach_a_command_line(host: MeteredHost, line: str) -> None:
+    line = line.replace("COMMIT", (host.repository / ".git/refs/tags/v1.0.0").read_text().strip())
+    (host.root / "git").write_text(
+        f'#!/bin/sh\necho "$*" >>"$SENT.log"\n[ "$1" = ls-remote ] && echo "{line}"\nexec {shutil.which("git")} "$@"'
+    )
+    (host.root / "git").chmod(0o700)
+    with command(host.machine("ada", PATH=f"{host.root}:{os.environ['PATH']}")):
+        assert await resolve(make_vcs(host), "v1.0.0") == "v1.0.0"
+    assert line.split()[1] + " " not in (host.root / "sent.log").read_text().replace("\n", " ")
+
+
+async def test_a_command_with_many_modules_keeps_its_checkouts_briefly(tmp_path: Path, mock_clock: MockClock) -> None:
+    checkouts = Checkouts(tmp_path, idle_timeout=60, max_idle=1)
+    directories = []
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(checkouts.wait_for_expiry)
+        for path in MODULES:
+            mock_clock.jump(1)
+            async with checkouts.use(path) as checkout:
+                directories.append(checkout.directory)
+        assert all(directory.exists() for directory in directories)
+        mock_clock.jump(EXCESS_IDLE_TIMEOUT)
+    await checkouts.expire()
+    assert [directory.exists() for directory in directories] == [False, False, True]
+
+
+@with_git
+@pytest.mark.parametrize("has_flock", [True, False])
+async def test_runs_that_wait_for_a_listing_share_its_failure(host: MeteredHost, has_flock: bool) -> None:
+    vcs, ada = make_vcs(host), host.machine("ada", PATH=f"{host.root}:{os.environ['PATH']}")
+    if not has_flock:
+        (host.root / "flock").write_text("#!/bin/sh\nexit 127")
+        (host.root / "flock").chmod(0o700)
     await go(ada, "list", "-m", str(V1))
     (host.root / "ssh").write_text('echo >>"$SENT"; until [ -f "$SENT.end" ]; do sleep 0.05; done; exit 255')
     host.take_sent()
@@ -118,7 +199,7 @@ async def test_runs_that_wait_for_a_listing_share_its_failure(host: MeteredHost)
 
     def is_waiting(process: psutil.Process) -> bool:
         with suppress(psutil.Error):
-            return process.cmdline()[1:] == ["0.02"]
+            return process.cmdline()[1:] in (["0.02"], ["9"]) and (host.root / "sent").stat().st_size > 0
         return False
 
     with command(ada):

@@ -6,7 +6,7 @@ import os
 import shutil
 import socket
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
@@ -18,13 +18,14 @@ import trio
 from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.sources.upstream.errors import Unresponsive
+from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
+from p2pmods.sources.upstream.vcs import handover
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
-from p2pmods.sources.upstream.vcs.routes import RouteFinder, TcpRoute, _unanswered
+from p2pmods.sources.upstream.vcs.routes import TURN_INTERVAL, InspectionQueue, RouteFinder, TcpRoute, _unanswered
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
 from tests.scripts import require_git
@@ -115,6 +116,36 @@ async def test_run_that_waits_for_the_lock_of_a_clone_has_the_same_deadline(tmp_
             with client_waits(client_env=hurried), fail_fast(), pytest.raises(Unresponsive):
                 await vcs.versions(LIB)
             nursery.cancel_scope.cancel()
+
+
+async def test_second_attempt_continues_the_run_of_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handover, "HANDOVER_TIMEOUT", 60)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        env = client_env(tmp_path, "unused:", HTTPS_PROXY=f"http://127.0.0.1:{silent.getsockname()[1]}")
+        env.is_one_command = True
+        async with open_vcs(tmp_path) as (vcs, _), trio.open_nursery() as nursery:
+            await nursery.start(vcs.run)
+            with client_waits(client_env=env):
+                with fail_fast(), pytest.raises(Unresponsive):
+                    await vcs.versions("git.invalid/lib")
+                silent.close()
+                with pytest.raises(UpstreamFailed, match="unrecognized import path"):
+                    await vcs.versions("git.invalid/lib")
+            assert vcs.runs == 1
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("trouble", ["", "late route", "outage"])
+async def test_runs_are_inspected_in_turn_until_there_is_trouble(autojump_clock, trouble: str) -> None:
+    reachability = HostReachability()
+    queue = InspectionQueue(reachability)
+    if trouble == "outage":
+        reachability.mark_unresponsive("git.invalid:443", started=0)
+    with queue.route_pending() if trouble == "late route" else nullcontext():
+        async with trio.open_nursery() as nursery:
+            for _ in range(21):
+                nursery.start_soon(queue.wait_turn)
+    assert round(trio.current_time() / TURN_INTERVAL) == {"": 20, "late route": 2, "outage": 0}[trouble]
 
 
 async def test_insecure_discovery_is_one_route_that_responds_if_either_port_does() -> None:
