@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.follower import Follower
@@ -135,10 +136,11 @@ def build_fetch(
         clock=upstream.clock.earliest,
         limits=limits.search,
     )
+    version_lists = VersionLists(sources, local_files, fetcher, failures, cooldown, core.privacy)
     return FetchParts(
         fetcher=fetcher,
-        version_lists=VersionLists(sources, local_files, fetcher, failures, cooldown, core.privacy),
-        prefetcher=_build_prefetcher(core, ingest, sources, fetcher, local_files),
+        version_lists=version_lists,
+        prefetcher=_build_prefetcher(context, core, ingest, sources, fetcher, version_lists),
         cooldown=cooldown,
         peers=sources.peers,
         local_files=local_files,
@@ -184,7 +186,12 @@ def _build_peers(
 
 
 def _build_prefetcher(
-    core: CoreParts, ingest: IngestParts, sources: Sources, fetcher: Fetcher, local_files: LocalFiles
+    context: NodeContext,
+    core: CoreParts,
+    ingest: IngestParts,
+    sources: Sources,
+    fetcher: Fetcher,
+    version_lists: VersionLists,
 ) -> Prefetcher:
     async def may_prefetch() -> bool:
         """Wait until it is known whether the connection is metered, and return whether to prefetch."""
@@ -192,12 +199,9 @@ def _build_prefetcher(
         await policy.metered_known.wait()
         return not policy.is_metered and ingest.disk_limiter.full_reason() is None
 
+    preparations = [sources.upstream.connect_early]
+    if (database := context.config.sumdb) is not None:
+        preparations.append(partial(sources.upstream.connect_to_sumdb, database.name, url=database.url))
     return Prefetcher(
-        fetcher,
-        local_files,
-        sources.block_check,
-        ingest.burst,
-        sources.nursery,
-        privacy=core.privacy,
-        may_fetch=may_prefetch,
+        sources, fetcher, version_lists, preparations=preparations, privacy=core.privacy, may_fetch=may_prefetch
     )

@@ -50,11 +50,12 @@ from p2pmods.builds.projects.working_tree import needs_of
 from p2pmods.config.private_lists import lists_from_go_env, shell_lists
 from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gocmd.project import read_sums
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.h1 import GoSum
-from p2pmods.proxy.fetch.prefetch import PrefetchPlan, project_files
+from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
 from p2pmods.sources.upstream.prefix_search import PrefixSearch
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.store.datadir.node_leases import NodeLease
@@ -291,8 +292,8 @@ class GoSessions:
             session.upgrades = None
         else:
             self._used_files.record_tools(session, targets)
-        plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
-        plan.downloads_all = command.name == "mod download"
+        plan = PrefetchPlan(on_fetched=session.stats.record_prefetch, intent=Intent.of(command))
+        has_go_sum = trio.Event()
         session.prefetch_plan = None if session.is_offline else plan
         session.prefix_search = PrefixSearch(
             targets,

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import FileKey
-    from p2pmods.proxy.fetch.prefetch import PrefetchPlan
+    from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan
     from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
     from p2pmods.sources.upstream.prefix_search import PrefixSearch
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment

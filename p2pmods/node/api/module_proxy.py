@@ -40,7 +40,8 @@ if TYPE_CHECKING:
     from p2pmods.proxy.alarms.raising import UnprovenDeliveries
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
-    from p2pmods.proxy.fetch.prefetch import Prefetcher, PrefetchPlan
+    from p2pmods.proxy.fetch.prefetch import Prefetcher
+    from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
     from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.proxy.ingest.write_behind import WriteBehind
@@ -234,7 +235,7 @@ class ModuleProxyApi:
                     self._check_tag(result, access)
                 return response
             case ListRoute(path):
-                listing = await self._version_lists.versions(path, cached_only=cached_only, upgrades=access.upgrades)
+                listing = await self._list(path, access, cached_only=cached_only)
                 self._record_listing(access.session, list_name(path), listing)
                 return listing_response(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
@@ -244,6 +245,12 @@ class ModuleProxyApi:
                 )
                 self._record_listing(access.session, query_name(path, query), replace(listing, withheld=""))
                 return listing_response(listing, "application/json")
+
+    async def _list(self, path: str, access: Access, *, cached_only: bool) -> VersionResponse:
+        plan = None if access.session is None else access.session.prefetch_plan
+        if cached_only or plan is None:
+            return await self._version_lists.versions(path, cached_only=cached_only, upgrades=access.upgrades)
+        return await self._prefetcher.versions(plan, path, access.upgrades)
 
     async def _get(
         self,

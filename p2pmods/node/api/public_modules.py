@@ -45,7 +45,8 @@ from p2pmods.node.api.authentication import NETRC_HINT, unauthorized
 from p2pmods.node.api.module_proxy_responses import NO_STORE, failure_response, listing_response
 from p2pmods.node.api.routes import FileRoute, ListRoute, QueryRoute, SumdbRoute, module_path
 from p2pmods.node.api.sumdb import parse_lookup_name
-from p2pmods.proxy.fetch.prefetch import MAX_PLANNED, SESSIONLESS_PLAN_TTL, PrefetchPlan
+from p2pmods.proxy.fetch.prefetch import SESSIONLESS_PLAN_TTL
+from p2pmods.proxy.fetch.prefetch_plan import MAX_PLANNED, PrefetchPlan
 from p2pmods.proxy.fetch.version_lists import VersionResponse
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
 

@@ -34,16 +34,19 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from p2pmods.base.concurrency.race import Attempt, NoResult, race
 from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
-from p2pmods.base.concurrency.waiting_clients import has_waiting_client
+from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, has_waiting_client
 from p2pmods.base.errors import (
     P2pmodsError,
     SourceError,
     StoreChanged,
     StoreError,
+    Unavailable,
 )
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
@@ -154,7 +157,8 @@ class Fetcher:
         self._block_check = sources.block_check
         self.local_files = local_files
         self._failures = failures
-        self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
+        # The fetches in flight that began without a waiting client.
+        self._prefetching: dict[FileKey, tuple[trio.CancelScope, Waiters]] = {}
         # The source and provider of each prefetched file that no client has requested yet.
         self._prefetch_sources: BoundedDict[FileKey, FetchResult] = BoundedDict(MAX_PREFETCH_SOURCES)
         self._singleflight: ModuleSingleflight[FetchResult] = ModuleSingleflight(
@@ -182,6 +186,13 @@ class Fetcher:
         except VersionRefused as error:
             raise refused_failure(str(key), error.mark) from error
         return result
+
+    def cancel_prefetch(self, key: FileKey) -> None:
+        """End the download of `key` unless a command needs it."""
+        if key in self._prefetching:
+            scope, waiters = self._prefetching[key]
+            if not waiters.is_needed():
+                scope.cancel()
 
     async def _bypass_withdrawal(self, key: FileKey) -> FetchResult | None:
         """Handle a client's request for a withdrawn version as `go` alone would, by asking the upstream again.
@@ -329,11 +340,14 @@ class Fetcher:
         """Fetch the file from another machine, and remember the source of a prefetch. Raises SourceError."""
         if has_waiting_client():
             return await self._search_remote(key, search)
-        self._prefetching.add(key)
-        try:
-            result = await self._search_remote(key, search)
-        finally:
-            self._prefetching.discard(key)
+        with trio.CancelScope() as scope:
+            self._prefetching.setdefault(key, (scope, current_waiters() or Waiters()))
+            try:
+                result = await self._search_remote(key, search)
+            finally:
+                self._prefetching.pop(key, None)
+        if scope.cancelled_caught:
+            raise Unavailable("prefetch", "canceled, because its command has ended")
         if not has_waiting_client():
             self._prefetch_sources[key] = replace(result, body=None, open=None)  # Do not keep the file open.
         return result

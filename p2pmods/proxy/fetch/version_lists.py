@@ -203,6 +203,12 @@ class VersionLists:
                 await self._check_parent_cooldown(path, failure)
             raise
 
+    async def current_versions(self, path: str) -> VersionResponse | None:
+        """Answer `@v/list` only if the upstream responds promptly. Raises StoreError."""
+        with suppress(SourceError, MalformedData, FetchFailed):
+            return await self._from_upstream(path, _LIST, partial(self._upstream.fetch_list, path), 0.0)
+        return None
+
     async def _list(
         self, path: str, *, cached_only: bool = False, upgrades: Upgrades | None = NO_UPGRADES
     ) -> VersionResponse:

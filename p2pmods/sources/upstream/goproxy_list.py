@@ -267,6 +267,25 @@ class Upstream:
             clients = self._clients_for(self.steps)
         return await (clients.anonymous_sumdb if anonymous else clients.sumdb).fetch(name, endpoint, url)
 
+    async def connect_early(self) -> None:
+        """Open connections to the first proxy, because many requests are about to follow."""
+        for step in self.steps[:1]:
+            await self._connect_early(step)
+
+    async def connect_to_sumdb(self, name: str, *, url: str | None = None) -> None:
+        """Like `connect_early`, for `fetch_sumdb`. Raises UpstreamFailed."""
+        if not self.state.is_down:
+            await self._connect_early(await self._clients_for(self.steps).sumdb.server(name, url))
+
+    async def _connect_early(self, step: ProxyStep) -> None:
+        if step.url is not None and step.url.startswith("https:") and not self.state.is_down:
+            await self._client.connect_early(step.url)
+
+    @property
+    def round_trip(self) -> float:
+        """The estimated seconds of a round trip to the upstream."""
+        return self._client.round_trip
+
     def on_suspicion(self, callback: Callable[[], None]) -> None:
         """Set the function to call when the outage of a proxy or a Git host seems to begin."""
         self.reachability.on_suspicion = callback
@@ -426,7 +445,8 @@ class Upstream:
             raise UpstreamNotFound(_VCS, "not used for this client")
         if self._vcs is None:
             raise UpstreamUnavailable(_VCS, "the `go` command is required but was not found")
-        result = await fetch(self._vcs)
+        with self._client.uplink.in_use():
+            result = await fetch(self._vcs)
         return result, self._source(None)
 
     def _has_fallback(self, step: ProxyStep) -> bool:

@@ -73,6 +73,10 @@ class UpstreamLimits:
     max_requests_for_peers: int = 16
     # per host
     max_concurrent_zips: int = 8
+    reserved_requests: int = 8  # slots beyond each of those two limits, for requests that a client is waiting for
+    # A host gets as many connections in advance as this fits into its round trip, up to the maximum.
+    connection_cost: float = 0.01
+    max_spare_connections: int = 16
     # Policy probes (see `blocked_versions.py`) have their own slots, so that slow ones do not delay downloads.
     max_concurrent_zip_probes: int = 32
     # How long other probes wait while the first one finds out which HTTP method the proxy supports.

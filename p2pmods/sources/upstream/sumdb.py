@@ -70,6 +70,10 @@ class SumdbAccess:
                 del self._routes[name, url]
             raise
 
+    async def server(self, name: str, url: str | None) -> ProxyStep:
+        """Return the server to which `fetch` sends its requests. Raises UpstreamFailed."""
+        return (await self._route(name, url)).step
+
     async def _get_endpoint(self, route: _Route, endpoint: str) -> bytes:
         try:
             return await self._get(route.step, route.prefix + endpoint, ResourceKind.SUMDB)

@@ -9,10 +9,11 @@ import pytest
 import trio
 import trio.testing
 
+from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gomod.h1 import parse_go_sum
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh import upload_policy
-from p2pmods.proxy.fetch.prefetch import (
+from p2pmods.proxy.fetch.prefetch_plan import (
     BUDGET_PER_REQUEST,
     EARLY_ZIPS_IN_FLIGHT,
     MAX_EARLY_ZIPS,
@@ -94,12 +95,12 @@ async def test_first_request_starts_prefetching_files_of_the_same_kind(world: Wo
         await command.wait_prefetched(9)
         assert not any(path.endswith(".zip") for path in world.upstream.requests), "the command may need no zip"
         assert await command.get(modules[0], "zip") == 200
-        await command.wait_prefetched(18)
+        await command.wait_prefetched(19)
         world.upstream.fault("", faults.status(404))
         for module in modules:
             assert (await command.get(module, "mod"), await command.get(module, "zip")) == (200, 200)
         report = await command.end()
-        assert report["ahead"]["vain_files"] == 0
+        assert report["ahead"]["files"] - report["ahead"]["vain_files"] == 18
         assert report["sources"]["upstream"]["files"] == 20
 
 
@@ -108,9 +109,10 @@ async def test_prefetching_is_limited_by_the_number_of_requests(world: World) ->
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
-        await command.wait_prefetched(BUDGET_PER_REQUEST[FileKind.ZIP])
+        expected = BUDGET_PER_REQUEST[FileKind.ZIP] + len(["mod", "info"])
+        await command.wait_prefetched(expected)
         report = await command.end()
-        assert report["ahead"]["vain_files"] == BUDGET_PER_REQUEST[FileKind.ZIP]
+        assert report["ahead"]["vain_files"] == expected
 
 
 async def test_rate_limited_prefetches_do_not_fail_the_build(world: World) -> None:
@@ -222,11 +224,11 @@ async def test_prefetching_waits_for_the_metered_check_but_requests_do_not(
         assert await command.get(modules[0], "zip") == 200
         assert world.request_count(".zip") == 1
         metered_check.answer(metered=False)
-        await command.wait_prefetched(9)
+        await command.wait_prefetched(11)
         assert world.request_count(".zip") == 10
 
 
-def test_zip_of_a_stale_go_sum_entry_is_not_prefetched() -> None:
+async def test_zip_of_a_stale_go_sum_entry_is_not_prefetched() -> None:
     old, new = ModuleVersion("example.org/a", "v1.0.0"), ModuleVersion("example.org/a", "v1.1.0")
     h1 = f"h1:{'A' * 43}="
     text = "".join(f"{m.path} {m.version} {h1}\n{m.path} {m.version}/go.mod {h1}\n" for m in (old, new))
@@ -246,11 +248,10 @@ def test_zip_of_a_stale_go_sum_entry_is_not_prefetched() -> None:
 @pytest.mark.parametrize(
     ("downloads_all", "requests", "zips"), [(False, 9, 0), (True, 2, 2), (True, 20, MAX_EARLY_ZIPS)]
 )
-def test_mod_download_gets_one_zip_early_for_each_missing_go_mod(
+async def test_mod_download_gets_one_zip_early_for_each_missing_go_mod(
     downloads_all: bool, requests: int, zips: int
 ) -> None:
-    plan = PrefetchPlan()
-    plan.downloads_all = downloads_all
+    plan = PrefetchPlan(intent=Intent(downloads_all=downloads_all))
     plan.expect(project_files(parse_go_sum(b""), MODULES[:30]))
     for module in (*MODULES[:requests], MODULES[50]):  # Only the go.mod of the last one is needed.
         plan.record_request(FileKey(module, FileKind.MOD))

@@ -16,7 +16,7 @@ from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.registry import BuildSettings, Needs
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
-from p2pmods.proxy.fetch.prefetch import PrefetchPlan, project_files
+from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, parse_environ
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.free_space import using_reserved_space

@@ -2,8 +2,8 @@
 
 A request passes through these layers of `ProxyClient`, from the outside in:
 
-1. `_request` checks the host's circuit breaker, waits for a concurrency slot, finds the credentials, and records the
-   result.
+1. `_request` waits for a concurrency slot, and a background zip also for the uplink. `_run` then checks the host's
+   circuit breaker, finds the credentials, and records the result.
 2. `_fetch_with_retries` retries temporary failures with backoff. A zip resumes where it stopped. The `go` command
    never requests a range, so `_fetch` lets a plain request have the last word if a range request fails.
 3. `_attempt` turns connection errors into upstream errors, and reconnects if a body stalls.
@@ -52,6 +52,7 @@ from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
 from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers
 from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.sources.upstream.proxy.hosts import HostStatistics, UpstreamHost
+from p2pmods.sources.upstream.proxy.link import DEFAULT_ROUND_TRIP
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool, proxy_authorization
 from p2pmods.sources.upstream.proxy.ranges import RemoteZip
 from p2pmods.sources.upstream.proxy.response_classification import (
@@ -65,6 +66,7 @@ from p2pmods.sources.upstream.proxy.response_classification import (
 )
 from p2pmods.sources.upstream.proxy.retries import RetrySchedule
 from p2pmods.sources.upstream.proxy.transfer import BodyStarted, RangeProbe, Transfer
+from p2pmods.sources.upstream.proxy.uplink import Uplink, ZipPriority
 from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, resolve_redirect
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 
@@ -79,6 +81,7 @@ if TYPE_CHECKING:
 _PROBE_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"  # `go` sends this to every proxy, so it reveals nothing
 # The number of attempts for failures that a retry rarely fixes, such as a failed connection.
 _PERSISTENT_FAILURE_ATTEMPTS: Final = 2
+_HANDSHAKE_ROUND_TRIPS: Final = 2  # for TCP and TLS 1.3
 SLOW_REQUEST_LOG_DELAY: Final = 30.0  # seconds without data after which a waiting request is logged
 
 T = TypeVar("T")
@@ -110,6 +113,7 @@ class UpstreamRequest:
     resume_deadline: float = -math.inf  # see `UpstreamLimits.resume_timeout`
     stalls: int = 0  # see `UpstreamLimits.stall_timeout`
     is_ranged: bool = False  # whether this attempt asks for a part of a zip, which a plain request can replace
+    priority: ZipPriority | None = None  # set for the download of a zip
     has_data: bool = False  # whether any of the body has arrived in this attempt
 
     def is_throttled(self, error: UpstreamFailed) -> bool:
@@ -144,6 +148,10 @@ class _Stalled(Exception):
     """A body that a client is waiting for has stopped arriving, so another connection should be tried."""
 
 
+class _GaveWay(Exception):
+    """A background download has left the uplink to a command, and will resume on another connection."""
+
+
 class ProxyClient:
     """Downloads single files, with size limits, timeouts, retries and resumption. A node has one instance.
 
@@ -173,6 +181,7 @@ class ProxyClient:
         self.limits = limits
         self.last_success: float | None = None  # the Unix time at which any host last delivered a file
         self._pool = ConnectionPool(environ, self.limits.idle_timeout)
+        self.uplink = Uplink()
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
         self._anonymity = AnonymityRules(self._pool, self._goauth, public_peers=public_peers)
@@ -268,33 +277,79 @@ class ProxyClient:
         self._bases[url.authority] = base
         # Fail fast now, before waiting for a slot.
         _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
-        slots = host.zip_slots if kind is ResourceKind.ZIP else host.peer_slots if anonymous else host.request_slots
-        async with host.probe_slots if isinstance(transfer, RangeProbe) else slots:
-            started = trio.current_time()
-            if anonymous and self.reachability.is_in_outage(url.authority):
-                raise Unreachable(url.name, "unreachable")
-            _raise_if_circuit_open(url, self.reachability.begin_attempt(url.authority, now=started))
-            if anonymous:
-                check = partial(self._anonymity.check_not_internal, url)  # may have to resolve the name
-                # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
-                has_proxy = self._pool.proxy_for(url) is not None
-                await _await_or_unresponsive(
-                    url, self.host_checker.watchdog(url, is_peer_controlled=has_proxy).watch(check)
-                )
-            elif credentials := await self._credentials(url, goauth):
-                url = parse_request_url(base, path, credentials)
-            deadline = started + self.limits.total_timeout(kind)
-            request = UpstreamRequest(path, url, kind, transfer, host, deadline, goauth, anonymous)
-            request.has_fallback = has_fallback
-            request.is_public = self.is_anonymous(base)
-            request.may_renew_credentials = not anonymous and url.scheme == "https" and not parse_url(base).user
-            try:
-                with suppress(BodyStarted):
-                    await self._fetch(request)
-            except UpstreamFailed as error:
-                self._record_result(request, error, started)
-                raise
-            self._record_result(request, None, started)
+        request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
+        with self.uplink.in_use():
+            if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
+                await self._download_zip(request, base)
+                return
+            slots = host.peer_slots if anonymous else host.request_slots
+            async with host.probe_slots if isinstance(transfer, RangeProbe) else slots:
+                await self._run(request, base)
+
+    async def _download_zip(self, request: UpstreamRequest, base: str) -> None:
+        """Run the request whenever it may use the uplink. It occupies no slot while it gives way."""
+        priority = request.priority = ZipPriority(self.uplink)
+        while True:
+            await priority.wait()
+            with suppress(_GaveWay):
+                async with request.host.zip_slots:
+                    if not priority.must_wait:
+                        return await self._run(request, base)
+
+    async def _run(self, request: UpstreamRequest, base: str) -> None:
+        url, anonymous = request.url, request.anonymous
+        started = trio.current_time()
+        if anonymous and self.reachability.is_in_outage(url.authority):
+            raise Unreachable(url.name, "unreachable")
+        _raise_if_circuit_open(url, self.reachability.begin_attempt(url.authority, now=started))
+        if anonymous:
+            check = partial(self._anonymity.check_not_internal, url)  # may have to resolve the name
+            # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
+            has_proxy = self._pool.proxy_for(url) is not None
+            watchdog = self.host_checker.watchdog(url, is_peer_controlled=has_proxy)
+            await _await_or_unresponsive(url, watchdog.watch(check))
+        elif credentials := await self._credentials(url, request.goauth):
+            request.url = parse_request_url(base, request.path, credentials)
+        request.deadline = started + self.limits.total_timeout(request.kind)
+        request.is_public = self.is_anonymous(base)
+        request.may_renew_credentials = not anonymous and url.scheme == "https" and not parse_url(base).user
+        try:
+            with suppress(BodyStarted):
+                await self._fetch(request)
+        except UpstreamFailed as error:
+            self._record_result(request, error, started)
+            raise
+        self._record_result(request, None, started)
+
+    async def connect_early(self, base: str) -> None:
+        """Open spare connections to the server at the URL `base`. The farther away it is, the more they save.
+
+        A failure is ignored, and says nothing about whether the host is reachable.
+        """
+
+        async def open_spare() -> None:
+            with suppress(ConnectFailed, UpstreamFailed):
+                started = trio.current_time()
+                watchdog = self.host_checker.watchdog(url, is_peer_controlled=True)
+                self._pool.release(url, await self._pool.connect(url, watchdog))
+                now = trio.current_time()
+                host.link.record_response((now - started) / _HANDSHAKE_ROUND_TRIPS, now=now)
+
+        with suppress(UpstreamFailed):
+            url = parse_request_url(base, "", {})
+            host = self._host(url.authority)
+            opened = self._pool.idle_count(url)
+            while opened < (wanted := host.spare_connections):  # The first ones measure the round trip.
+                async with trio.open_nursery() as nursery:
+                    for _ in range(wanted - opened):
+                        nursery.start_soon(open_spare)
+                opened = wanted
+
+    @property
+    def round_trip(self) -> float:
+        """The seconds of a round trip to the host that has sent the most."""
+        busiest = max(self._hosts.values(), key=lambda host: host.received, default=None)
+        return DEFAULT_ROUND_TRIP if busiest is None else busiest.link.round_trip
 
     async def sends_credentials(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
         """Return whether requests to the proxy at `base` carry credentials for it. Raises UpstreamFailed."""
@@ -619,6 +674,8 @@ class ProxyClient:
         self._active_bodies += 1
         request.host.concurrency.bodies += 1
         last_chunk_at = None  # The first chunk comes with the head, so it says nothing about the bandwidth.
+        if priority := request.priority:
+            priority.begin_body()
         try:
             while data := await self._read(request, connection):
                 now = trio.current_time()
@@ -629,6 +686,11 @@ class ProxyClient:
                 request.transfer.receive(data)
                 if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):
                     self._on_slow_body(request)
+                if priority and priority.record_chunk(len(data), request.host.link) and not connection.can_read_now:
+                    if request.transfer.is_cheap_to_resume:  # If it only stopped reading, megabytes could follow.
+                        raise _GaveWay
+                    await priority.wait()
+                    rate_check, last_chunk_at = MinRateCheck(self.limits, now=trio.current_time()), None
         finally:
             self._active_bodies -= 1
             request.host.concurrency.bodies -= 1

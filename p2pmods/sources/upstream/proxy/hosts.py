@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
-from p2pmods.base.concurrency.waiting_clients import waiting_client_check
+from p2pmods.base.concurrency.waiting_clients import until_client_waits, waiting_client_check
 from p2pmods.base.errors import NotFound
 from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.net.streams import TCP_DEAD_TIMEOUT, certificate_code
@@ -60,19 +60,21 @@ class HostStatistics:
 class RequestSlots:
     """A resizable semaphore for requests, used with `async with`. Each request also takes a slot of `parent`.
 
-    A request that a client is waiting for gets a free slot before a prefetch does.
+    A request that a client is waiting for gets a free slot before a prefetch does. It may also use one of `reserved`
+    additional slots, so that it does not wait for a prefetch to end.
     """
 
-    def __init__(self, total: int, parent: RequestSlots | None = None) -> None:
+    def __init__(self, total: int, parent: RequestSlots | None = None, *, reserved: int = 0) -> None:
+        self.in_use = 0  # may exceed a total that `resize` has lowered
         self._total = total
-        self._free = total  # negative if `resize` has lowered the total below the number in use
+        self._reserved = reserved
         # The queued requests, each with a function that reports whether a client is waiting for it.
         self._waiting: dict[trio.Event, Callable[[], bool]] = {}
         self._parent = parent
 
     async def __aenter__(self) -> None:
-        if self._free > 0:
-            self._free -= 1
+        if self.in_use < self._total:
+            self.in_use += 1
         else:
             await self._wait_for_turn()
         if self._parent is not None:
@@ -91,31 +93,33 @@ class RequestSlots:
         turn = trio.Event()
         self._waiting[turn] = waiting_client_check()
         try:
+            with until_client_waits():
+                await turn.wait()
+            self._grant()
             await turn.wait()
         except trio.Cancelled:
             if self._waiting.pop(turn, None) is None:  # the slot was granted at the same moment
                 self._release()
             raise
 
-    @property
-    def in_use(self) -> int:
-        return self._total - self._free
-
     def resize(self, total: int) -> None:
         """Change the number of slots. Requests that already have a slot keep it."""
-        self._free += total - self._total
         self._total = total
-        while self._free > 0 and self._waiting:
-            self._free -= 1
-            self._release()
+        self._grant()
 
     def _release(self) -> None:
-        if not self._waiting or self._free < 0:
-            self._free += 1
-            return
-        turn = next((turn for turn, has_client in self._waiting.items() if has_client()), next(iter(self._waiting)))
-        del self._waiting[turn]
-        turn.set()
+        self.in_use -= 1
+        self._grant()
+
+    def _grant(self) -> None:
+        while self._waiting and self.in_use < self._total + self._reserved:
+            urgent = next((turn for turn, has_client in self._waiting.items() if has_client()), None)
+            if urgent is None and self.in_use >= self._total:
+                return
+            turn = next(iter(self._waiting)) if urgent is None else urgent
+            del self._waiting[turn]
+            self.in_use += 1
+            turn.set()
 
 
 class AdaptiveConcurrency:
@@ -139,6 +143,10 @@ class AdaptiveConcurrency:
         self._rejected: object = None  # that request
         self._increase_delay = INCREASE_DELAY
         self._has_increased = False
+
+    @property
+    def has_throttled(self) -> bool:
+        return self._changed_at > -math.inf
 
     def is_serving_others(self, *, since: int) -> bool:
         """Return whether the host is sending a body now, or has accepted another request.
@@ -184,13 +192,12 @@ class UpstreamHost:
 
     def __init__(self, authority: str, limits: UpstreamLimits) -> None:
         self._limits = limits
-        self.request_slots = RequestSlots(limits.max_concurrent_requests)
-        self.zip_slots = RequestSlots(limits.max_concurrent_zips)
+        self.request_slots = RequestSlots(limits.max_concurrent_requests, reserved=limits.reserved_requests)
+        self.zip_slots = RequestSlots(limits.max_concurrent_zips, reserved=limits.reserved_requests)
         self.peer_slots = RequestSlots(limits.max_requests_for_peers, self.request_slots)
         self.probe_slots = RequestSlots(limits.max_concurrent_zip_probes)
-        self.concurrency = AdaptiveConcurrency(
-            limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
-        )
+        shared = limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
+        self.concurrency = AdaptiveConcurrency(shared + 2 * limits.reserved_requests)
         self.hedge_limiter = trio.CapacityLimiter(limits.max_hedged_requests)
         self.hedge_delay = limits.hedge_delay
         self.link = LinkEstimate(limits.max_concurrent_zips)
@@ -211,6 +218,12 @@ class UpstreamHost:
     def zip_downloads(self) -> int:
         """The number of zip downloads that would share the bandwidth if another one started now."""
         return min(self.zip_slots.in_use + 1, self._limits.max_concurrent_zips)
+
+    @property
+    def spare_connections(self) -> int:
+        """The number of connections that are worth opening in advance. A host that has throttled gets none."""
+        worthwhile = int(self.link.round_trip / self._limits.connection_cost)
+        return 0 if self.concurrency.has_throttled else min(worthwhile, self._limits.max_spare_connections)
 
     def update_hedge_delay(self, seconds: float, *, reused_won: bool) -> None:
         """Adapt `hedge_delay` after a request on a reused connection got a response in `seconds`.

@@ -160,6 +160,11 @@ class UpstreamConnection:
         return self.idle_since == -math.inf
 
     @property
+    def is_unused(self) -> bool:
+        """Whether the connection has never carried a request."""
+        return self._parser is None
+
+    @property
     def can_read_now(self) -> bool:
         """Whether `read` would return without waiting."""
         return self._parser is not None and bool(self._parser.pieces or self._parser.is_complete)

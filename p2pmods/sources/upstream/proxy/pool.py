@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.proxy.hosts import UpstreamHost
 
 _SCHEMES: Final = ("http", "https")  # the schemes that an upstream may use
+UNUSED_TIMEOUT: Final = 4.0  # seconds; some servers wait only five for the first request of a connection
 _Response = tuple[UpstreamConnection, ResponseHead]
 _PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
@@ -85,6 +86,10 @@ class ConnectionPool:
     async def acquire(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
         """Return a connection for `send_request`: an idle one if possible, or else a new one from `connect`."""
         return self._take_idle(url) or await self.connect(url, watchdog)
+
+    def idle_count(self, url: RequestUrl) -> int:
+        self.close_stale()
+        return len(self._idle.get((url.scheme, url.authority), ()))
 
     async def send_request(
         self,
@@ -134,7 +139,9 @@ class ConnectionPool:
         idle = self._idle.get((url.scheme, url.authority), [])
         while idle:
             connection = idle.pop()
-            if trio.current_time() - connection.idle_since < self._idle_timeout and connection.is_quiet():
+            idle_time = trio.current_time() - connection.idle_since
+            is_fresh = connection.is_unused and idle_time < UNUSED_TIMEOUT  # It may have unread TLS session tickets.
+            if is_fresh or (idle_time < self._idle_timeout and connection.is_quiet()):
                 return connection
             connection.close()
         return None

@@ -95,10 +95,7 @@ async def test_permanently_rejected_file_fails_without_throttling_others(fake: F
             failed.set()
         (host,) = client._hosts.values()
     assert 0 < fake.requests.count("/x/@v/v1.0.0.mod") <= limits.max_attempts + 1
-    assert (
-        host.concurrency.limit
-        == limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
-    )
+    assert not host.concurrency.has_throttled
 
 
 async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
