@@ -50,7 +50,11 @@ def test_local_connection_reports_its_user_and_inode(family: str, host: str) -> 
 
 
 def test_ipv6_connection_reports_its_user_and_inode() -> None:
-    with socket.create_server(("::1", 0), family=socket.AF_INET6) as server, socket.socket(socket.AF_INET6) as client:
+    try:
+        server = socket.create_server(("::1", 0), family=socket.AF_INET6)
+    except OSError:
+        pytest.skip("no IPv6 here")
+    with server, socket.socket(socket.AF_INET6) as client:
         client.connect(server.getsockname())
         accepted, endpoints = accept(server)
         with accepted:

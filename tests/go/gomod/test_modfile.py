@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.base.errors import MalformedData
-from p2pmods.go.gomod.modfile import MAX_GO_MOD, Interval, ModFile, Replace, parse_go_mod
+from p2pmods.go.gomod.modfile import MAX_GO_MOD, Interval, ModFile, Replace, parse_go_mod, read_statements
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.go.gomod.vectors import rows
 
@@ -152,3 +152,14 @@ def test_parser_survives_any_bytes(data: bytes) -> None:
     except MalformedData:
         return
     assert isinstance(file, ModFile)
+
+
+@given(st.text('av1./*-+ \t\r("', max_size=12))
+def test_plain_lines_are_split_as_the_tokenizer_would(line: str) -> None:
+    def read(text: str) -> object:
+        try:
+            return list(read_statements(text))
+        except MalformedData:
+            return None
+
+    assert read(line) == read(f"\r{line}")  # Only the tokenizer handles this white space.

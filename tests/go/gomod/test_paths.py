@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
 import unicodedata
 from typing import TYPE_CHECKING
@@ -120,3 +121,18 @@ def test_a_split_path_can_be_put_together_again(text: str) -> None:
 )
 def test_module_path_prefixes_are_valid_module_paths(package: str, above: list[str]) -> None:
     assert list(paths.module_path_prefixes(package)) == above
+
+
+@pytest.mark.parametrize(
+    "path", ["a.com/m", "a.com/m/v2", "gopkg.in/m.v0", "gopkg.in/m.v1", "gopkg.in/m.v2-unstable"]
+)
+def test_fast_path_accepts_the_same_versions_as_the_full_check(path: str) -> None:
+    parts = (
+        ["v0", "v1", "v2", "v02"],
+        ["", ".0", ".0.0", ".1.01"],
+        ["", "-pre", "-01"],
+        ["", "+incompatible", "+meta"],
+    )
+    for version in map("".join, itertools.product(*parts)):
+        is_valid = passes(paths.check_module, path, version) and version == paths.canonical_version(version)
+        assert passes(paths.check_module_version, path, version) == is_valid

@@ -18,6 +18,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import VerifiedFile, admit, check_mod, check_zip
+from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, World, limits_of
 
 if TYPE_CHECKING:
@@ -184,3 +185,29 @@ async def test_full_queue_applies_backpressure(
     assert queued == 4  # The fifth `put` was blocked.
     assert burst_queue.committed  # Although the burst continues.
     await burst_queue.write_behind.wait_empty()
+
+
+async def test_burst_writes_only_what_a_response_needs_and_loses_nothing(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)
+    other = world.publish(ModuleVersion("example.org/other", "v1.0.0"))
+    world.publish()
+    world.publish(ModuleVersion(WIDGET.path, "v1.1.0"))
+    world.log.grow(300)
+    database = f"sumdb/{world.log.name}"
+    names = [FileKey(other, FileKind.MOD).url_path, f"{database}/lookup/{other}", f"{database}/tile/8/0/000"]
+    async with world.node() as node:
+        bodies = [(await node.get(f"/{name}")).content for name in names]
+        await node.file(WIDGET, "mod")
+        await node.get(f"/{WIDGET.path}/@latest")
+        world.upstream.fault("", faults.status(404))
+        assert (await node.get("/example.org/@v/list")).status_code == 404
+        assert (await node.get("/example.org/@v/v1.0.0.info")).status_code == 404
+        assert (await node.get(f"/{WIDGET.path}/@v/list")).text == "v1.0.0\nv1.1.0\n"
+        assert [(await node.get(f"/{name}")).content for name in names] == bodies
+        assert node.node.store.upstream_lists.highest(WIDGET.path) is None
+        assert not any((tmp_path / "node/modules" / name).exists() for name in names)
+    assert [(tmp_path / "node/modules" / name).read_bytes() for name in names] == bodies
+    async with world.node(offline=True) as node:
+        assert node.node.store.upstream_lists.highest(WIDGET.path) == "v1.1.0"
