@@ -29,6 +29,7 @@ data is still served, but nothing new is accepted.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -230,19 +231,18 @@ class VerifiedLog:
 
     async def _from_source(self, tile: Tile, source: LogSource) -> bytes:
         """Fetch a tile in parallel with its parent, which verifies it. Retry once if the tile is wrong."""
-        fetched = await gather(
-            {
-                "tile": lambda: self._request_tile(source, tile),
-                "above": lambda: self.tile(parent(tile.position), source),
-            }
-        )
+        request = partial(self._request_tile, source, tile)
+        if (above := self.cached_tile(parent(tile.position))) is not None:
+            data = await request()
+        else:
+            fetched = await gather({"tile": request, "above": partial(self.tile, parent(tile.position), source)})
+            data, above = fetched["tile"], fetched["above"]
+        with suppress(MalformedData):
+            check_full_tile(tile.position, data, above)
+            return data
+        retried = await request()
         try:
-            check_full_tile(tile.position, fetched["tile"], fetched["above"])
-            return fetched["tile"]
-        except MalformedData:
-            retried = await self._request_tile(source, tile)
-        try:
-            check_full_tile(tile.position, retried, fetched["above"])
+            check_full_tile(tile.position, retried, above)
         except MalformedData as error:
             raise SumdbError(f"{self.name}: {error}") from error
         return retried

@@ -35,7 +35,7 @@ class TransferListener:
         """Handle the IP addresses of the servers: the last one sends the body, and the others redirected to it.
 
         `servers` is None if the file is not known to be public there, because the request used the user's credentials
-        or a web proxy.
+        or a web proxy. It is also None for any file other than a zip.
         """
 
     def on_rate_limited(self) -> None:

@@ -175,6 +175,7 @@ class Database:
         self._read_lock = threading.RLock()
         self.rebuilds = 0
         self.writes = 0  # incremented before and after every transaction, so that caches notice changes
+        self._tables: dict[str, tuple[int, bool]] = {}  # each result of `has_table`, with the value of `writes`
         self._closed = False
         self.read_only_reason: str | None = None  # why the index is read-only
         self._writer: sqlite3.Connection | None
@@ -191,6 +192,14 @@ class Database:
     def read(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
         """Return all rows of a query. Raises StoreError."""
         return self.query(lambda connection: connection.execute(sql, values).fetchall())
+
+    def has_table(self, name: str) -> bool:
+        """Return whether a table exists that is created only with its first row. Raises StoreError."""
+        as_of, exists = self._tables.get(name, (-1, False))
+        if as_of != (writes := self.writes):
+            exists = bool(self.read("SELECT 1 FROM sqlite_master WHERE name = ?", (name,)))
+            self._tables[name] = writes, exists
+        return exists
 
     def read_as(self, make: Callable[[Row], T], sql: str, values: Sequence[object] = ()) -> list[T]:
         """Return the rows of a query, each converted with `make` outside the lock. Raises StoreError.

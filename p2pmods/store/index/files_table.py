@@ -126,7 +126,7 @@ class FileRows:
     def delta(self, stored: StoredFile) -> Delta | None:
         """Return how a zip was built, if it came by delta download. To keep lookups quick, `get` leaves this out."""
         read, module = self._database.read, stored.key.module
-        if stored.key.kind is not FileKind.ZIP or not read("SELECT 1 FROM sqlite_master WHERE name = 'deltas'"):
+        if stored.key.kind is not FileKind.ZIP or not self._database.has_table("deltas"):
             return None
         sql = "SELECT base, CAST(saved AS INTEGER) FROM deltas WHERE path = ? AND version = ? AND at = ?"
         rows = read(sql, (module.path, module.version, stored.source.at))
@@ -301,7 +301,7 @@ class FileRows:
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """See `Store.imported_versions`."""
-        has_imports = bool(self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'imports'"))
+        has_imports = self._database.has_table("imports")
         return self._database.read_as(lambda row: str(row[0]), _IMPORTED + _IMPORTS * has_imports, (path, bucket_url))
 
     def record_imports(self, modules: Iterable[ModuleVersion]) -> None:

@@ -127,7 +127,7 @@ class SideTables:
 
     def pinned(self, module: ModuleVersion) -> list[tuple[FileKind, str, Source]]:
         """Return the kind, h1 and source of each pinned file of `module`."""
-        if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
+        if not self._database.has_table("pinned"):
             return []
         sql = "SELECT kind, h1, peer, at FROM pinned WHERE path = ? AND version = ?"
         return self._database.read_as(
@@ -136,14 +136,14 @@ class SideTables:
 
     def pinned_versions(self, path: str) -> list[str]:
         """Return the versions of the module `path` that have or had pinned files."""
-        if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
+        if not self._database.has_table("pinned"):
             return []
         sql = "SELECT DISTINCT version FROM pinned WHERE path = ?"
         return self._database.read_as(lambda row: str(row[0]), sql, (path,))
 
     def all_pinned(self) -> list[tuple[FileKey, str]]:
         """Return the key and h1 of every pinned file."""
-        if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
+        if not self._database.has_table("pinned"):
             return []
         sql = "SELECT path, version, kind, h1 FROM pinned"
         return self._database.read_as(lambda row: (_key(*row[:3]), row[3]), sql)

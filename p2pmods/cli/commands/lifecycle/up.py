@@ -161,7 +161,7 @@ async def _main(
         run = partial(run_node, config, inherited=inherited, bridge_sockets=bridge_sockets, is_temporary=with_parent)
         node = cast("Node", await nursery.start(run))
         on_ready(config.listen)
-        nursery.start_soon(supervised, "garbage collection", _collect_garbage)
+        nursery.start_soon(supervised, "garbage collection", _collect_garbage, node)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:
@@ -181,10 +181,11 @@ async def _main(
             nursery.start_soon(supervised, "status line", show_live_status, node)
 
 
-async def _collect_garbage() -> None:
+async def _collect_garbage(node: Node) -> None:
     collector = GarbageCollector()
     while True:
         await trio.sleep_until(next_tick(GC_POLL_INTERVAL))
+        await node.prover.wait_idle()  # During a burst, the new objects are still in use.
         collector.collect_if_due()
 
 

@@ -67,7 +67,7 @@ from p2pmods.sources.upstream.proxy.response_classification import (
 from p2pmods.sources.upstream.proxy.retries import RetrySchedule
 from p2pmods.sources.upstream.proxy.transfer import BodyStarted, RangeProbe, Transfer
 from p2pmods.sources.upstream.proxy.uplink import Uplink, ZipPriority
-from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, resolve_redirect
+from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, resolve_redirect, upstream_name
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ class UpstreamRequest:
     goauth: GoAuth
     anonymous: bool = False
     has_fallback: bool = False
-    is_public: bool = False  # whether the upstream serves it without credentials
+    is_public: bool = False  # whether it is a zip that the upstream serves without credentials
     servers: Sequence[str] | None = None  # see `TransferListener.on_servers`
     # Whether the URL had a query, which may be secret and which the server may quote in an error.
     is_signed: bool = False
@@ -223,7 +223,7 @@ class ProxyClient:
           this one.
         - `client_env` supplies the credentials in place of the node's own environment.
         """
-        transfer = Transfer(parse_request_url(base, path, {}).name, kind, sink, listener)
+        transfer = Transfer(upstream_name(base), kind, sink, listener)
         await self._request(
             base, path, kind, transfer, anonymous=anonymous, has_fallback=has_fallback, client_env=client_env
         )
@@ -252,7 +252,7 @@ class ProxyClient:
 
         Server errors are not retried.
         """
-        probe = RangeProbe(parse_request_url(base, path, {}).name, method, has_range=has_range)
+        probe = RangeProbe(upstream_name(base), method, has_range=has_range)
         await self._request(
             base, path, ResourceKind.ZIP, probe, anonymous=False, has_fallback=True, client_env=client_env
         )
@@ -311,7 +311,7 @@ class ProxyClient:
         elif credentials := await self._credentials(url, request.goauth):
             request.url = parse_request_url(base, request.path, credentials)
         request.deadline = started + self.limits.total_timeout(request.kind)
-        request.is_public = self.is_anonymous(base)
+        request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
         request.may_renew_credentials = not anonymous and url.scheme == "https" and not parse_url(base).user
         try:
             with suppress(BodyStarted):

@@ -76,12 +76,18 @@ def parse_request_url(base: str, path: str, known_credentials: Mapping[str, Head
             raise UpstreamRefused(parts.redacted, "refusing to pass credentials to an insecure URL")
         login, _, password = parts.user.partition(":")
         credentials = authorization(basic_auth(unquote(login), unquote(password)))
-    elif parts.scheme == "https":
+    elif parts.scheme == "https" and known_credentials:
         credentials = find_credentials(known_credentials, parts.host + target)
     if parts.query:  # `go` appends the query of the proxy's URL to every request
         target += f"?{quote(parts.query, safe=_SAFE_CHARS)}"
     name = parts.redacted.rstrip("/")
     return RequestUrl(name, parts.scheme, host, port or _PORTS[parts.scheme], target, credentials)
+
+
+@lru_cache(64)
+def upstream_name(base: str) -> str:
+    """Return the `RequestUrl.name` of every URL under `base`. Raises UpstreamRefused."""
+    return parse_request_url(base, "", {}).name
 
 
 def resolve_redirect(current: RequestUrl, location: str, first: RequestUrl) -> RequestUrl:

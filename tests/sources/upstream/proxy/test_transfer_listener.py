@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trustme
 
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -15,7 +16,7 @@ from p2pmods.sources.upstream.proxy.goauth import authorization, basic_auth
 from p2pmods.sources.upstream.sink import BytesSink, TransferListener
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from tests.sources.upstream.world import MOD, QUICK, WIDGET, ZIP
+from tests.sources.upstream.world import QUICK, WIDGET, ZIP
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -36,11 +37,11 @@ class RecordingListener(TransferListener):
 async def reported_servers(
     url: str, environ: dict[str, str] | None = None, netrc: dict[str, Any] | None = None
 ) -> list[Any]:
-    """Fetch a file, and return the servers that were reported for each response body."""
+    """Fetch a zip, and return the servers that were reported for each response body."""
     listener = RecordingListener()
     client = ProxyClient(HostReachability(), limits=QUICK, environ=environ or {}, netrc=netrc or {})
     try:
-        await client.fetch(url, MOD.url_path, ResourceKind.MOD, BytesSink(), listener)
+        await client.fetch(url, FileKey(WIDGET, FileKind.ZIP).url_path, ResourceKind.ZIP, BytesSink(), listener)
     finally:
         client.close()
     return listener.servers
@@ -64,13 +65,13 @@ async def test_server_ip_address_is_reported_even_for_a_host_name(fake: FakeUpst
 
 
 async def test_redirecting_server_is_reported_too(fake: FakeUpstream) -> None:
-    fake.fault(".mod", faults.redirect(f"{fake.url}/elsewhere"), times=1)
-    fake.files["/elsewhere"] = b"module x\n"
+    fake.fault(".zip", faults.redirect(f"{fake.url}/elsewhere"), times=1)
+    fake.files["/elsewhere"] = ZIP
     assert await reported_servers(fake.url) == [[LOOPBACK, LOOPBACK]]
 
 
 async def test_servers_are_reported_for_every_attempt(fake: FakeUpstream) -> None:
-    fake.fault(".mod", faults.truncated(3), times=1)
+    fake.fault(".zip", faults.truncated(3), times=1)
     assert await reported_servers(fake.url) == [[LOOPBACK]] * 2
 
 
@@ -87,13 +88,13 @@ async def test_request_with_credentials_is_not_public(secure: FakeUpstream, tmp_
 
 async def test_redirect_from_a_request_with_credentials_is_not_public(secure: FakeUpstream, tmp_path: Path) -> None:
     """The target may be a signed URL that was issued to this user only."""
-    secure.fault(".mod", faults.redirect(f"https://localhost:{secure.port}/signed"), times=1)
-    secure.files["/signed"] = b"module x\n"
+    secure.fault(".zip", faults.redirect(f"https://localhost:{secure.port}/signed"), times=1)
+    secure.files["/signed"] = ZIP
     environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
     assert await reported_servers(secure.url, environ, {f"{LOOPBACK}:{secure.port}": AUTH}) == [None]
     assert "authorization" not in secure.log[1].headers
 
 
 async def test_request_through_a_web_proxy_is_not_public(fake: FakeUpstream) -> None:
-    fake.fault("/", faults.body(b"module x\n"))
+    fake.fault("/", faults.body(ZIP))
     assert await reported_servers("http://proxy.example.com", {"HTTP_PROXY": fake.url}) == [None]
