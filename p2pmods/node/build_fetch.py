@@ -17,7 +17,9 @@ from p2pmods.proxy.fetch.cache_contents import CachedCopy, LocalFiles
 from p2pmods.proxy.fetch.delta import Deltas
 from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
+from p2pmods.proxy.fetch.peers.activity import PeerActivity
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
+from p2pmods.proxy.fetch.peers.head_start import HeadStart
 from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
 from p2pmods.proxy.fetch.prefetch import Prefetcher
@@ -169,6 +171,7 @@ def _build_peers(
         ingest.prover,
         ingest.stream_prover,
         core.swarms.meshes,
+        activity=PeerActivity(core.swarms.meshes, context.background),
         clock=time.time,
         limits=limits,
     )
@@ -182,7 +185,10 @@ def _build_peers(
         monotonic=time.monotonic,
     )
     private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, fetcher.meshes, limits=limits)
-    return Peers(fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache)
+    head_start = HeadStart(context.background, context.limits.head_start)
+    return Peers(
+        head_start=head_start, fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache
+    )
 
 
 def _build_prefetcher(

@@ -8,7 +8,7 @@ from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from p2pmods.builds.projects.limits import ProjectLimits, SessionLimits
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.node.api.limits import ApiLimits
-from p2pmods.proxy.fetch.limits import DeltaLimits, PolicyLimits, SearchLimits
+from p2pmods.proxy.fetch.limits import DeltaLimits, HeadStartLimits, PolicyLimits, SearchLimits
 from p2pmods.proxy.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.sources.bucket.limits import BucketLimits
@@ -27,6 +27,7 @@ class NodeLimits:
     projects: ProjectLimits = field(default_factory=ProjectLimits)
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
+    head_start: HeadStartLimits = field(default_factory=HeadStartLimits)
     delta: DeltaLimits = field(default_factory=DeltaLimits)
     policy: PolicyLimits = field(default_factory=PolicyLimits)
     proofs: ProofLimits = field(default_factory=ProofLimits)

@@ -125,6 +125,10 @@ class LookupClient:
         return not self.online
 
     @property
+    def is_crowded(self) -> bool:
+        return self._context.rendezvous.view.is_crowded
+
+    @property
     def online(self) -> frozenset[str]:
         """The peers that are known to be online: the other directors, and any node that is linked to this one."""
         return self.other_directors | self._links.linked()
@@ -144,12 +148,22 @@ class LookupClient:
 
     # Metadata
 
-    async def metadata(self, key: FileKey, first_response_timeout: float) -> tuple[str, MetadataBody] | None:
+    async def metadata(
+        self,
+        key: FileKey,
+        first_response_timeout: float,
+        *,
+        held_only: bool = False,
+        on_fetching: Callable[[str], None] | None = None,
+    ) -> tuple[str, MetadataBody] | None:
         """Return a peer's ID and the metadata that it sent, or None to use the upstream instead.
 
         The request goes to the version's first home that is not banned, or to a provider if that home is this node.
         If an earlier response for the same version included the file, return that. `first_response_timeout` is how
         many seconds the home has to start responding.
+
+        A home that lacks the file gets it, and `on_fetching` is then called with its ID. With `held_only`, this node
+        asks a provider instead.
         """
         if (cached := self._cached_response(key)) is not None:
             return cached
@@ -161,10 +175,16 @@ class LookupClient:
             return await self.metadata_as_home(key)
         try:
             metadata = await self._ask_metadata(
-                homes[0], key, held_only=False, first_response_timeout=first_response_timeout
+                homes[0],
+                key,
+                held_only=held_only,
+                first_response_timeout=first_response_timeout,
+                on_fetching=on_fetching,
             )
         except PeerError:
             return None
+        if metadata is None and held_only:
+            return await self.metadata_from_provider(key, first_response_timeout)
         return self._cache_response(key, homes[0], metadata)
 
     async def metadata_as_home(self, key: FileKey) -> tuple[str, MetadataBody] | None:
@@ -220,7 +240,13 @@ class LookupClient:
         return None
 
     async def _ask_metadata(
-        self, node: str, key: FileKey, *, held_only: bool, first_response_timeout: float
+        self,
+        node: str,
+        key: FileKey,
+        *,
+        held_only: bool,
+        first_response_timeout: float,
+        on_fetching: Callable[[str], None] | None = None,
     ) -> MetadataBody | None:
         """Request metadata from one node.
 
@@ -236,7 +262,11 @@ class LookupClient:
         try:
             with timeout:
                 metadata = await self._request_metadata(
-                    node, key, held_only=held_only, first_response_timeout=first_response_timeout
+                    node,
+                    key,
+                    held_only=held_only,
+                    first_response_timeout=first_response_timeout,
+                    on_fetching=on_fetching,
                 )
                 if metadata is not None:
                     self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
@@ -257,7 +287,13 @@ class LookupClient:
                 timeout.deadline = max(timeout.deadline, started + seconds)
 
     async def _request_metadata(
-        self, node: str, key: FileKey, *, held_only: bool, first_response_timeout: float
+        self,
+        node: str,
+        key: FileKey,
+        *,
+        held_only: bool,
+        first_response_timeout: float,
+        on_fetching: Callable[[str], None] | None = None,
     ) -> MetadataBody | None:
         tree, levels = self._tree_state()
         module = key.module
@@ -270,6 +306,8 @@ class LookupClient:
             response = await self._links.request(*route, deadline=deadline)
         if scope.cancelled_caught:
             return None
+        if on_fetching is not None and response.message == MetadataHead(FETCHING):
+            on_fetching(node)
         metadata = await self._read(response)
         if metadata is not None and metadata.files.mod is not None and response.message.state == FETCHING:
             self._on_fetched(FileKey(module, FileKind.MOD))

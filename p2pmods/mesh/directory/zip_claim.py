@@ -270,6 +270,10 @@ class OpenClaims:
                 yield claim
             except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
                 failure = error
+            except trio.Cancelled:
+                if claim.outcome == FAILED:  # A parallel download from the upstream has finished first.
+                    claim.outcome = UPSTREAM_ALONE
+                raise
             finally:
                 claim.leave(is_blameless=isinstance(failure, Unreachable | None))
                 self.outcomes[claim.outcome] += not claim.is_passed_on

@@ -84,6 +84,7 @@ class Link:
         self.reason = ""  # why the link ended; empty while it is open
         self.opened = trio.Event()  # also set if the link ends before it opens
         self.ended = trio.Event()
+        self.requested_at: dict[type, float] = {}  # when the peer last sent each class of request or notice
         self._owner = owner
         self._dispatcher = Dispatcher(self, self._handler_for, owner.limits.max_handlers)
         self._expect = expect
@@ -194,6 +195,7 @@ class Link:
         self.opened.set()
 
     def _handler_for(self, message_class: type) -> Handler | None:
+        self.requested_at[message_class] = trio.current_time()
         handler = self._owner.handler_for(message_class)
         if handler is None or not self.is_on_trial or self._owner.is_for_trial(message_class):
             return handler

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -286,6 +287,14 @@ class Links:
     def confirmed(self) -> frozenset[str]:
         """Return the linked nodes that are known to have finished their side of the handshake too."""
         return frozenset(link.peer for link in self.table if link.is_usable and link.mux.is_open)
+
+    def senders_of(self, message_classes: Sequence[type], *, since: float) -> set[str]:
+        """Return the linked nodes that have sent a request or notice of one of these classes since that time."""
+        return {
+            link.peer
+            for link in self.table
+            if any(link.requested_at.get(message_class, -math.inf) >= since for message_class in message_classes)
+        }
 
     def is_linked(self, node_id: str) -> bool:
         return self.table.find(node_id) is not None

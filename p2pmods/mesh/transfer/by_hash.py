@@ -23,7 +23,7 @@ from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import KINDS, MAX_QUERIED_FILES, FileHead, GetByHash, Have, WhichByHash
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.response import PeerResponse
@@ -57,12 +57,20 @@ class HashClient:
         self._bans = bans
 
     async def fetch(
-        self, key: FileKey, digest: bytes, sink: ByteSink, *, exclude: Collection[str] = (), allow_relay: bool = True
+        self,
+        key: FileKey,
+        digest: bytes,
+        sink: ByteSink,
+        *,
+        exclude: Collection[str] = (),
+        allow_relay: bool = True,
+        on_received: Callable[[int], None] | None = None,
     ) -> str:
         """Write the file whose `h1:` hash has this digest to `sink`, and return the ID of the node that sent it.
 
         The nodes in `exclude` are not asked. If `allow_relay` is set and this is a team, all members are asked, and
         directors may get the file from those that this node cannot reach. A director that does so leaves it unset.
+        `on_received` is called with the size of each chunk.
 
         Raise PeerError if no peer delivers the file, and StoreError if it cannot be written.
         """
@@ -74,7 +82,13 @@ class HashClient:
         if not isinstance(response.message, FileHead):
             await response.discard()
             raise PeerError(response.node_id, "unexpected response to a request by hash")
-        with abort_if_slow(self._rate, response.node_id) as received:
+
+        def received(count: int) -> None:
+            extend_timeout(count)
+            if on_received is not None:
+                on_received(count)
+
+        with abort_if_slow(self._rate, response.node_id) as extend_timeout:
             await read_file(response, sink, self._by_peer, str(key.module), received, self._limits)
         self._holders.record_delivery(response.node_id)
         return response.node_id

@@ -13,6 +13,9 @@ when the previous one has failed, has nothing to offer or has used up its head s
    the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
    `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
 
+Peers get a head start, not a monopoly: if they keep clients waiting, `teammates` and `home` run the two sources
+that follow them in parallel (see `peers/head_start.py`).
+
 The first pass through either table is fail-fast: it gives up on an unresponsive upstream early, so that peers
 can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
 upstream.
@@ -90,9 +93,8 @@ def local_sources(search: Search) -> SourceTable:
 def team_sources(search: Search) -> SourceTable:
     """Yield the sources of a private module that a team shares."""
     yield _source(search.running_search)
-    head_start = search.teammates_head_start()
-    yield _source(search.teammates, head_start=head_start)
-    yield _source(search.bucket, head_start=head_start)
+    yield _source(search.teammates, is_fail_fast=True)
+    yield _source(search.bucket)
     yield _source(search.origin, is_fail_fast=True)
     yield _source(search.team_copies)
     yield _source(search.bucket_as_last_resort)
@@ -108,7 +110,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers_before_bucket)
     yield _source(search.bucket_metadata)
-    yield _source(search.home, is_fail_fast=True)
+    yield _source(search.home, is_fail_fast=True, head_start=search.home_head_start)
     yield _source(search.bucket)
     yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers, is_fail_fast=True)

@@ -13,18 +13,14 @@ from dataclasses import dataclass
 class SearchLimits:
     """How long a search waits for each source. Longer waits save upstream traffic; shorter ones speed up builds."""
 
-    # The timeout for a home's first response is the upstream's usual latency, but at least this.
-    min_home_timeout: float = 0.05
-    # The upper bound of the home timeout. A dead home adds this delay to each metadata file until it is banned.
+    # How long a client waits for a peer's first response about metadata, before the upstream is asked too.
     max_home_timeout: float = 0.3
-    # The home timeout when no client is waiting. It is long, so that a busy uplink carries each file only once.
-    prefetch_home_timeout: float = 2.0
+    # The timeout for that response. It is long, so that a busy uplink carries each prefetched file only once.
+    home_response_timeout: float = 2.0
     # The upstream's head start for a metadata file, before providers are asked too.
     upstream_head_start: float = 10.0
     # How long a prefix probe waits for peers after the upstream has failed, if another module has the package.
     redundant_probe_timeout: float = 0.5
-    # The teammates' head start for a private zip that may come over a VPN, before its origin is asked too.
-    vpn_head_start: float = 0.5
     tag_check_delay: float = 0.5  # How often a check for moved tags looks whether its command has ended.
     # How long it waits for that, and the pause between two checks for unidentified clients, as on a server.
     tag_check_interval: float = 30.0
@@ -43,6 +39,19 @@ class SearchLimits:
     # The timeout for finding the age of one version for the cooldown. The checksum database may have to fetch it
     # first.
     age_timeout: float = 10.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HeadStartLimits:
+    """The parameters of the peers' head start over the upstream. `peers/head_start.py` explains the terms."""
+
+    duration: float = 0.35  # The delay at which peers are behind.
+    delay_ttl: float = 10.0  # The delay is forgotten when no peer has been late for this long.
+    min_trial: float = 0.3  # The time over which hedges are compared with peers, from the upstream's first byte.
+    trial_round_trips: int = 8  # The same in round trips, if that is longer, because TCP starts slowly.
+    # How much faster hedges must be to continue. If this node's own connection is the limit, both get half of it.
+    min_speedup: float = 1.2
+    trial_ttl: float = 30.0  # How long the upstream counts as slow after it has lost a trial.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

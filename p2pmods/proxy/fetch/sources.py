@@ -23,14 +23,14 @@ import trio
 from p2pmods.base.concurrency.request_context import is_command_offline
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client
+from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client, until_client_waits
 from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
-from p2pmods.base.util.moving_average import MovingAverage
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
 from p2pmods.proxy.fetch.peers.client import none_on_internal_error
+from p2pmods.proxy.fetch.peers.head_start import Contest, HeadStart
 from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.errors import PolicyRefusal, Unresponsive
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable
 
     from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.proxy.fetch.bucket_modules import BucketModules
     from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
@@ -70,6 +71,7 @@ class Peers:
     fetcher: PeerFetcher
     private_modules: PrivateModuleFetcher
     metadata_cache: PeerMetadataCache
+    head_start: HeadStart
 
 
 @dataclass(slots=True, kw_only=True)
@@ -91,8 +93,6 @@ class Sources:
     limits: SearchLimits
 
     local_by_hash: LocalByHash = field(init=False)
-    # How long the upstream takes to send an `.info` or `.mod` file.
-    metadata_latency: MovingAverage = field(init=False, default_factory=lambda: MovingAverage(time.monotonic))
     # The result of the leading search for each file, which other searches wait for. See `Search.running_search`.
     searches: dict[Hashable, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
     # The results of the searches that have reached the upstream.
@@ -134,9 +134,12 @@ class Search:
         self._key = key
         self._h1 = h1
         self._is_zip = key.kind is FileKind.ZIP
+        # How long `home`, which may be waiting for the upstream, runs alone. A claim has a deadline of its own.
+        self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
         self._shared_key = key, client_env_for(key.module.path), is_command_offline()
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
         self._has_asked_neighbors = False
+        self._is_downloading = False
         self._refusal: Refused | None = None  # why the teammates' copy was refused
         self._upstream_error: SourceError | None = None  # how the upstream failed, once it has been tried
         self.bucket_error: SourceError | None = None  # how the bucket failed, once it has been tried
@@ -183,7 +186,8 @@ class Search:
             return None
         cache = self._sources.peers.metadata_cache
         if not has_waiting_client():
-            await cache.wait_for(self._key)
+            with until_client_waits():
+                await cache.wait_for(self._key)
         if (found := cache.find(self._key)) is not None:
             with suppress(SourceError):
                 return replace(
@@ -193,22 +197,27 @@ class Search:
 
     # Sources of a private module that a team shares
 
-    def teammates_head_start(self) -> float:
-        """Return how long `teammates` runs alone. A build does not wait for a VPN if the origin is faster."""
-        assert self._sources.peers is not None
-        mesh = self._sources.peers.private_modules.mesh_for(self._key.module.path)
-        may_be_slow = self._is_zip and mesh is not None and any(map(mesh.policy.is_over_vpn, mesh.links.linked()))
-        return self.limits.vpn_head_start if may_be_slow and has_waiting_client() else math.inf
-
     async def teammates(self) -> FetchResult | None:
-        """Return the file from a teammate, identified by its go.sum hash or by a signed manifest."""
-        assert self._sources.peers is not None
-        private_modules, key, h1 = self._sources.peers.private_modules, self._key, self._h1
-        if (mesh := private_modules.mesh_for(key.module.path)) is None:
+        """Return the file from a teammate, identified by its go.sum hash or by a signed manifest.
+
+        If teammates use up their head start, the bucket and the origin are tried beside them.
+        """
+        peers = self._sources.peers
+        assert peers is not None
+        if (mesh := peers.private_modules.mesh_for(self._key.module.path)) is None:
             return None
-        self._sources.block_check.start(key)
+        self._sources.block_check.start(self._key)
+        await mesh.zip_claims.wait_warmed_up()
+        contest = Contest(link=self._sources.upstream.link(self._key.module.path))
+        from_teammates = partial(self._from_teammates, peers.private_modules, mesh, contest)
+        return await peers.head_start.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
+
+    async def _from_teammates(
+        self, private_modules: PrivateModuleFetcher, mesh: Mesh, contest: Contest
+    ) -> FetchResult | None:
+        key, h1 = self._key, self._h1
         try:
-            found = await private_modules.fetch(mesh, key, h1)
+            found = await private_modules.fetch(mesh, key, h1, contest.received)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
                 # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, synthesize
                 # the `.info` file, so that `go` does not wait for a Git host that may be down.
@@ -221,11 +230,13 @@ class Search:
                 raise
         return found
 
-    async def origin(self) -> FetchResult:
-        """Download the file from the module's origin, which is usually its Git host."""
+    async def origin(self, spool: Spool | None = None) -> FetchResult | None:
+        """Download the file from the module's origin, usually its Git host, unless that has already failed."""
         assert self._sources.peers is not None
+        if self._upstream_error is not None:
+            return None
         try:
-            result = await self._download(self._h1)
+            result = await self._download(self._h1, spool)
         except SourceError as error:
             if self._refusal is not None:
                 raise self._refusal from error
@@ -322,7 +333,8 @@ class Search:
         """Ask the version's home in each swarm, teams first.
 
         For metadata, the home sends the file. For a zip, it names peers that have it, or grants this node the lease
-        to download it from the bucket or else the upstream.
+        to download it from the bucket or else the upstream. If peers use up their head start, those two are tried
+        beside them.
 
         During an outage, an `.info` file is left to `providers`, because a prefix probe must not wait until the home
         has noticed the outage too.
@@ -333,18 +345,43 @@ class Search:
             await self._sources.peers.fetcher.wait_warmed_up()
         if (peers := self._directory_peers()) is None:
             return None
-        if self._is_zip:
-            return await self._claim(peers)
-        return await none_on_internal_error(peers.metadata(self._key, self._sources.metadata_latency.seconds))
+        assert self._sources.peers is not None
+        contest = self._new_contest(peers)
+        from_peers = partial(self._claim if self._is_zip else self._metadata_from_home, peers, contest)
+        return await self._sources.peers.head_start.run(
+            contest, from_peers, partial(self._hedge, contest, self.upstream)
+        )
 
-    async def upstream(self) -> FetchResult | None:
-        """Download the file from the GOPROXY list, unless that has already failed in this search."""
-        if self._upstream_error is not None:
+    def _new_contest(self, peers: PeerFetcher) -> Contest:
+        return Contest(
+            link=self._sources.upstream.link(self._key.module.path),
+            is_in_room=peers.activity.is_room,
+            timeout=math.inf if self._is_zip else self.limits.max_home_timeout,
+        )
+
+    async def _metadata_from_home(self, peers: PeerFetcher, contest: Contest) -> FetchResult | None:
+        has_upstream = self._sources.upstream.state in (UpstreamState.UP, UpstreamState.UNKNOWN)
+        return await none_on_internal_error(peers.metadata(self._key, contest, has_upstream=has_upstream))
+
+    async def _hedge(
+        self, contest: Contest, download: Callable[[Spool | None], Awaitable[FetchResult | None]]
+    ) -> FetchResult | None:
+        """Get the file from the bucket or else with `download`, while peers are still trying."""
+        contest.hedge_sink = spool = Spool(self._sources.store.temp) if self._is_zip else None
+        return await self.bucket(spool) or await download(spool)
+
+    async def upstream(self, spool: Spool | None = None) -> FetchResult | None:
+        """Download the file from the GOPROXY list, unless this search is already doing so or has failed to."""
+        if self._upstream_error is not None or self._is_downloading:
             return None
         # Register only a leading search, because `finish` is not called for one that skipped `running_search`.
         if self._sources.searches.get(self._shared_key) is self._result:
             self._sources.downloads[self._key] = self._result
-        return await self._download()
+        self._is_downloading = True
+        try:
+            return await self._download(None, spool)
+        finally:
+            self._is_downloading = False
 
     async def providers(self) -> FetchResult | None:
         """Request metadata from any peer that has it.
@@ -401,7 +438,7 @@ class Search:
             while trio.current_time() < started + self.limits.peer_download_wait:
                 await trio.sleep(self.limits.peer_download_wait / 10)
                 with suppress(Unavailable):
-                    return await self._claim(peers)
+                    return await self._claim(peers, self._new_contest(peers))
             self._sources.last_wait_timeout = trio.current_time()
         return None
 
@@ -450,12 +487,13 @@ class Search:
         """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
         return await self.bucket(spool, incoming) or await self._download(None, spool, incoming)
 
-    async def _claim(self, peers: PeerFetcher) -> FetchResult | None:
+    async def _claim(self, peers: PeerFetcher, contest: Contest) -> FetchResult | None:
         """Claim the zip in every swarm that has peers."""
         sources = self._sources
         chain = ClaimChain(
             key=self._key,
             peers=peers,
+            contest=contest,
             nursery=sources.nursery,
             new_spool=partial(Spool, sources.store.temp),
             download=self._download_under_lease,
@@ -480,10 +518,9 @@ class Search:
                 sources.block_check.record_download(key)
                 return result
             sink = BytesSink()
-            with sources.metadata_latency.measure():
-                return await sources.upstream.fetch_file(
-                    key, sink, lambda source: sources.ingester.ingest_metadata(key, sink.getvalue(), source, h1)
-                )
+            return await sources.upstream.fetch_file(
+                key, sink, lambda source: sources.ingester.ingest_metadata(key, sink.getvalue(), source, h1)
+            )
         except SourceError as error:
             self._upstream_error = error
             if isinstance(error, PolicyRefusal):

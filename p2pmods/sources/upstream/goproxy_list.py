@@ -39,6 +39,7 @@ from p2pmods.sources.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import SILENCE_TIMEOUT, needs_answer
 from p2pmods.sources.upstream.prefix_search import LIST, current_probe
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_env_for
+from p2pmods.sources.upstream.proxy.link import LinkEstimate
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 from p2pmods.sources.upstream.sumdb import SumdbAccess
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -324,6 +325,12 @@ class Upstream:
         if last_success is None or self.reachability.is_captive(now=now):
             return UpstreamState.UNKNOWN
         return UpstreamState.UP if 0 <= self._clock() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
+
+    def link(self, path: str) -> LinkEstimate:
+        """Return the estimates for the first proxy of module `path`, or the defaults if there are none."""
+        route = self._privacy.route(path)
+        url = route.upstream[0].url if route.uses_proxies and route.upstream else None
+        return (None if url is None else self._client.link(url)) or LinkEstimate(1)
 
     def record_stand_in(self) -> None:
         """Record that a peer has supplied a file because the upstream was failing or slow."""

@@ -131,6 +131,7 @@ async def receive_by_hash(
     accept: Callable[[Spool, Source], Awaitable[FetchResult]],
     *,
     allow_relay: bool = True,
+    on_received: Callable[[int], None] | None = None,
 ) -> FetchResult | None:
     """Download the file with this hash from a peer, and return the result of `accept`.
 
@@ -146,7 +147,9 @@ async def receive_by_hash(
         while found is None and digest is not None and len(rejected_peers) < MAX_WRONG_RESPONSES:
             try:
                 spool.restart()  # the previous peer may have sent a partial or wrong file
-                node = await mesh.by_hash.fetch(key, digest, spool, exclude=rejected_peers, allow_relay=allow_relay)
+                node = await mesh.by_hash.fetch(
+                    key, digest, spool, exclude=rejected_peers, allow_relay=allow_relay, on_received=on_received
+                )
                 found = await accept(spool, Source(SourceKind.PEER, node, time.time()))
             except (PeerError, StoreError, Unavailable):
                 break

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
+    from p2pmods.proxy.fetch.peers.head_start import Contest
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.spool import Spool
 
@@ -58,6 +59,7 @@ class ClaimChain:
 
     key: FileKey
     peers: PeerFetcher
+    contest: Contest
     nursery: Tasks
     new_spool: Callable[[], Spool]
     download: Callable[[Spool, IncomingFile | None], Awaitable[FetchResult]]
@@ -162,7 +164,7 @@ class ClaimChain:
             if isinstance(source, FetchFrom):
                 source = replace(source, holders=tuple(item for item in source.holders if item.node in nearby))
             with trio.CancelScope() as attempt:
-                return await self.peers.receive_zip(mesh, self.key, source, claim, buffer, on_progress)
+                return await self.peers.receive_zip(mesh, self.key, source, claim, buffer, self.contest, on_progress)
 
     async def _pass_on(
         self, meshes: Sequence[Mesh], earlier: Sequence[HeldLease], own: Sequence[HeldLease]
@@ -176,6 +178,7 @@ class ClaimChain:
             return obtained
 
     async def _download(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
+        await self.contest.yield_to_hedge()
         if (error := self.upstream_error()) is not None:
             raise error
         spool = self.new_spool()

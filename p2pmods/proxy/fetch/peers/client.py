@@ -21,7 +21,6 @@ import structlog
 import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary
-from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import (
     P2pmodsError,
     PeerError,
@@ -56,6 +55,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.messages import MetadataBody
     from p2pmods.proxy.alarms.raising import Alarms
     from p2pmods.proxy.fetch.limits import SearchLimits
+    from p2pmods.proxy.fetch.peers.activity import PeerActivity
+    from p2pmods.proxy.fetch.peers.head_start import Contest
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.limits import ProofLimits
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
@@ -156,11 +157,13 @@ class PeerFetcher:
         stream_prover: StreamProver,
         meshes: Callable[[], Sequence[Mesh]],
         *,
+        activity: PeerActivity,
         clock: Callable[[], float],
         limits: SearchLimits,
     ) -> None:
         self._limits = limits
         self._meshes = meshes
+        self.activity = activity
         self._ingester = ingester
         self._sumdb = sumdb
         self._prover = prover
@@ -222,26 +225,27 @@ class PeerFetcher:
         at = time.strftime("%Y-%m-%d %H:%M", time.localtime(seen.at))
         return Unavailable(PEERS, f"{summary} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
 
-    async def metadata(self, key: FileKey, upstream_latency: float) -> FetchResult | None:
+    async def metadata(self, key: FileKey, contest: Contest, *, has_upstream: bool) -> FetchResult | None:
         """Request an `.info` or `.mod` file from the version's home.
 
         Only the home in the last swarm is asked, because a home that lacks the file downloads it. In the earlier
         swarms, the node looks for a peer that already has the file.
 
-        Returns None if the caller should try the upstream. `upstream_latency` is the number of seconds that this
-        node's upstream usually takes for such a file.
+        That detour pays only if other peers need the file too. So the only node that is downloading asks just for
+        cached files, provided that it `has_upstream`. Returns None if the caller should try the upstream.
         """
-        timeout = (
-            min(max(self._limits.min_home_timeout, upstream_latency), self._limits.max_home_timeout)
-            if has_waiting_client()
-            else self._limits.prefetch_home_timeout
-        )
+
+        def on_fetching(home: str) -> None:
+            contest.excuse = partial(self.activity.is_responsive, meshes[-1], home)
+
+        held_only = has_upstream and self.activity.is_sole_downloader()
         meshes = self.directories(key.module.path)
         for mesh in meshes:
             if mesh is meshes[-1]:
-                found = await mesh.lookups.metadata(key, timeout)
+                timeout = self._limits.home_response_timeout
+                found = await mesh.lookups.metadata(key, timeout, held_only=held_only, on_fetching=on_fetching)
             else:
-                found = await mesh.lookups.metadata_from_provider(key, min(timeout, self._limits.max_home_timeout))
+                found = await mesh.lookups.metadata_from_provider(key, self._limits.max_home_timeout)
             if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
                 return result
         return None
@@ -359,6 +363,7 @@ class PeerFetcher:
         source: FetchFrom | StreamFromFetcher,
         claim: ClaimDriver,
         buffer: PieceBuffer,
+        contest: Contest,
         on_progress: Callable[[], None],
     ) -> FetchResult:
         """Download a zip from peers and verify it. On success, `buffer` is consumed. Raises PeerError."""
@@ -369,10 +374,13 @@ class PeerFetcher:
         def received(count: int) -> None:
             record.on_transfer_started()
             claim.received(count)
+            contest.received(count)
             on_progress()
 
         is_from_fetcher = not isinstance(source, FetchFrom)
         self.awaited_downloads += is_from_fetcher
+        if is_from_fetcher:
+            contest.excuse = partial(self.activity.is_responsive, mesh, provider)
         try:
             with self._stream_prover.gate_for_peers(mesh, key, record) as buffer.gate:
                 if isinstance(source, FetchFrom):
@@ -387,10 +395,12 @@ class PeerFetcher:
                     providers = await receiving.from_fetcher(key, source.download, buffer, received)
                 claim.complete()
                 await record.wait()
+                contest.excuse = lambda: True  # Verification is no faster for a zip from the upstream.
                 return await self._ingest_zip(mesh, key, buffer, providers)
         except StoreError as error:
             raise PeerError("", f"cannot store the download: {error}") from error
         finally:
+            contest.excuse = None
             self.awaited_downloads -= is_from_fetcher
             record.on_transfer_started()
 

@@ -52,13 +52,15 @@ class PrivateModuleFetcher:
         """Return the mesh of the team that shares this private module path, or None."""
         return next((mesh for mesh in self._meshes() if mesh.policy.is_team_module(path)), None)
 
-    async def fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:
+    async def fetch(
+        self, mesh: Mesh, key: FileKey, h1: str | None, on_received: Callable[[int], None] | None = None
+    ) -> FetchResult | None:
         """Return the file from a member of `mesh`, or None if no member delivers it.
 
         `h1` is the hash in the client's go.sum, if that is known. Raises Refused if the manifests rule the file out.
         """
         asked = [mesh]
-        while (found := await self._fetch(asked[-1], key, h1)) is None:
+        while (found := await self._fetch(asked[-1], key, h1, on_received)) is None:
             # A team that is rotating its secret has two meshes for a while, and members leave the old one gradually.
             others = (
                 candidate
@@ -104,7 +106,9 @@ class PrivateModuleFetcher:
             await self._manifests.record_from_teammate(key, signed.h1)
         return found
 
-    async def _fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:
+    async def _fetch(
+        self, mesh: Mesh, key: FileKey, h1: str | None, on_received: Callable[[int], None] | None
+    ) -> FetchResult | None:
         await mesh.zip_claims.wait_warmed_up()  # a node that has just started must discover its teammates first
         if key.kind is FileKind.INFO:
             return await self._fetch_info(mesh, key)
@@ -122,7 +126,9 @@ class PrivateModuleFetcher:
                 return await self._ingester.ingest_pinned(key, spool.content(), source, wanted)
             return await self._ingester.ingest_signed(key, spool.content(), source, signed)
 
-        found = None if wanted is None else await receive_by_hash(self._ingester, mesh, key, wanted, accept)
+        if wanted is None:
+            return None
+        found = await receive_by_hash(self._ingester, mesh, key, wanted, accept, on_received=on_received)
         if found is not None and signed is not None:
             await self._manifests.record_from_teammate(key, signed.h1)
         return found

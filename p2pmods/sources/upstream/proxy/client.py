@@ -77,6 +77,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
     from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
+    from p2pmods.sources.upstream.proxy.link import LinkEstimate
 
 _PROBE_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"  # `go` sends this to every proxy, so it reveals nothing
 # The number of attempts for failures that a retry rarely fixes, such as a failed connection.
@@ -412,6 +413,10 @@ class ProxyClient:
     def statistics(self) -> tuple[HostStatistics, ...]:
         """Return the statistics of each host contacted so far."""
         return tuple(host.statistics() for host in self._hosts.values())
+
+    def link(self, base: str) -> LinkEstimate | None:
+        """Return the estimates for the proxy at the URL `base`, or None if it has not been contacted."""
+        return next((self._host(host).link for host, known in self._bases.items() if known == base), None)
 
     def is_in_outage(self, base: str) -> bool:
         """Return whether the proxy at the URL `base` has been contacted, and has stopped responding."""

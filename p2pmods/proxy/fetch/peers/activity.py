@@ -1,0 +1,90 @@
+"""Observes what peers are doing right now: how many are downloading, and whether one is still responding."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.errors import PeerError
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.protocol.directory.messages import Claim, Lookup, Renew
+from p2pmods.protocol.transfer.messages import Follow, GetFile, GetMetadata, GetPieces
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.mesh.mesh import Mesh
+
+DOWNLOAD_MESSAGES: Final = (Claim, Renew, GetMetadata, GetFile, Follow, GetPieces)
+ACTIVITY_TTL: Final = 5.0  # seconds after such a message for which its sender counts as downloading
+COUNT_TTL: Final = 0.05  # seconds for which the number of those peers is cached
+MIN_ROOM_PEERS: Final = 3  # downloading peers that make a room
+PROBE_INTERVAL: Final = 0.1  # seconds between a response and the next probe
+MAX_PROBE_LATENCY: Final = 0.1  # seconds; a peer that takes longer is gone, or its connection is full
+PROBE_TIMEOUT: Final = 5.0  # seconds
+MAX_PROBED_PEERS: Final = 256
+
+
+@dataclass(slots=True)
+class _Probe:
+    sent_at: float = -math.inf
+    ended_at: float = -math.inf  # infinite while the probe is in flight
+    was_prompt: bool = True  # the result of the last probe that has ended
+
+
+class PeerActivity:
+    """The activity of the peers in all `meshes`."""
+
+    def __init__(self, meshes: Callable[[], Sequence[Mesh]], nursery: Tasks) -> None:
+        self._meshes = meshes
+        self._nursery = nursery
+        self._probes: BoundedDict[str, _Probe] = BoundedDict(MAX_PROBED_PEERS)
+        self._count = 0
+        self._counted_at = -math.inf
+
+    def is_sole_downloader(self) -> bool:
+        """Return whether no peer seems to be downloading public modules."""
+        return not self._downloading_peers()
+
+    def is_room(self) -> bool:
+        """Return whether so many peers are downloading that each would get only a small share of the uplink."""
+        return self._downloading_peers() >= MIN_ROOM_PEERS
+
+    def _downloading_peers(self) -> int:
+        now = trio.current_time()
+        if now >= self._counted_at + COUNT_TTL:
+            meshes, since = self._meshes(), now - ACTIVITY_TTL
+            peers = {peer for mesh in meshes for peer in mesh.links.senders_of(DOWNLOAD_MESSAGES, since=since)}
+            is_crowded = any(mesh.lookups.is_crowded for mesh in meshes)  # A leaf sees few of the others' requests.
+            self._count = MIN_ROOM_PEERS if is_crowded else len(peers)
+            self._counted_at = now
+        return self._count
+
+    def is_responsive(self, mesh: Mesh, node: str) -> bool:
+        """Return whether `node` answers promptly. It is probed for as long as the caller keeps asking.
+
+        A room would flood it with probes, and a node that needs a relay cannot get any. Both have other timeouts.
+        """
+        if self.is_room() or mesh.bans.homes.needs_relay(node):
+            return True
+        now = trio.current_time()
+        probe = self._probes[node] = self._probes.get(node, _Probe())
+        if now >= probe.ended_at + PROBE_INTERVAL:
+            probe.sent_at, probe.ended_at = now, math.inf
+            self._nursery.start_soon(_send_probe, mesh, node, probe)
+        return probe.was_prompt and min(now, probe.ended_at) - probe.sent_at <= MAX_PROBE_LATENCY
+
+
+async def _send_probe(mesh: Mesh, node: str, probe: _Probe) -> None:
+    try:
+        response = await mesh.links.request(node, Lookup(()), deadline=probe.sent_at + PROBE_TIMEOUT)
+        response.discard_nowait()
+        probe.was_prompt = trio.current_time() - probe.sent_at <= MAX_PROBE_LATENCY
+    except PeerError:
+        probe.was_prompt = False
+    finally:
+        probe.ended_at = trio.current_time()

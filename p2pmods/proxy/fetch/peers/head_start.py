@@ -1,0 +1,275 @@
+"""Gives peers a head start over the upstream, and starts the upstream beside them once they have used it up.
+
+A timeout for each file would not do. A command makes dozens of requests in a row and would pay it for each of them,
+and a slow peer sends each small file within any reasonable timeout. So the node keeps one account, the *delay*: how
+much longer its clients have waited for peers than they would have waited for the upstream.
+
+- The delay grows while a client has been waiting for a peer for longer than a round trip to the upstream. Only time
+  in which this node is idle counts, because the upstream is no faster for a node that is short of CPU time.
+- It shrinks by the time that the upstream would have needed for whatever peers deliver.
+- A responsive peer that is itself waiting for the upstream causes none. Another download would share its uplink.
+
+When the delay reaches the head start, peers are *behind*, and each file that a client waits for gets a *hedge*: a
+parallel download from the upstream. Peers keep sending, so they still deliver if the hedge fails. They are no longer
+behind once they have made up the delay, or the hedges prove no faster, or nothing has been late for a while.
+
+Hedges are not coordinated, so a room full of nodes would download one copy each. The caller therefore asks for none
+there, and leaves slow peers to the rule in `protocol/directory/slow_peer.py`.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import trio
+
+from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.waiting_clients import wait_for_client, waiting_client_check
+from p2pmods.base.errors import SourceError
+from p2pmods.sources.upstream.errors import PolicyRefusal
+from p2pmods.sources.upstream.proxy.link import DEFAULT_RATE
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.proxy.fetch.limits import HeadStartLimits
+    from p2pmods.sources.upstream.proxy.link import LinkEstimate
+    from p2pmods.sources.upstream.sink import Sink
+
+TICK_INTERVAL: Final = 0.05  # Seconds between updates of the account while a client waits.
+MIN_ROUND_TRIP: Final = 0.02  # Seconds within which a peer is never late, however close the upstream is.
+
+T = TypeVar("T")
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class Contest:
+    """The progress of peers and of the hedge on one file.
+
+    `link` leads to the file's upstream. While `is_in_room` returns true, the file causes no delay. Whatever the
+    delay, the hedge starts if peers have kept a client waiting for `timeout` seconds without an excuse.
+    """
+
+    link: LinkEstimate
+    is_in_room: Callable[[], bool] = bool
+    timeout: float = math.inf
+    # While a peer waits for its upstream, this returns whether that peer is responsive.
+    excuse: Callable[[], bool] | None = None
+    hedge_sink: Sink | None = None  # where the hedge writes a zip
+
+    _has_client: Callable[[], bool] = field(default_factory=waiting_client_check)
+    _client_since: float = math.inf
+    _waited: float = 0.0  # the idle seconds for which a client has waited for peers that had no excuse
+    _peer_bytes: int = 0
+    _counted: tuple[int, int] = (0, 0)  # the bytes of peers and of the hedge that the account has seen
+    _peer_bytes_before_hedge: int = 0
+    _hedge: trio.CancelScope | None = None
+    _peers: trio.CancelScope = field(default_factory=trio.CancelScope)
+    _wakeup: trio.Event = field(default_factory=trio.Event)
+    _is_closed: bool = False  # peers have nothing more to contribute
+
+    def received(self, count: int) -> None:
+        """Record that `count` bytes have arrived from peers."""
+        self._peer_bytes += count
+
+    async def yield_to_hedge(self) -> None:
+        """Prepare for the peers' side to use the upstream itself. Cancel that side if the hedge already does."""
+        if self._close():
+            self._peers.cancel()
+            await trio.lowlevel.checkpoint()
+
+    def _close(self) -> bool:
+        """Let no more hedges start, and return whether one is running."""
+        self._is_closed = True
+        return self._hedge is not None and not self._hedge.cancel_called
+
+    @property
+    def _round_trip(self) -> float:
+        return max(self.link.round_trip, MIN_ROUND_TRIP)
+
+    @property
+    def _hedge_bytes(self) -> int:
+        return 0 if self.hedge_sink is None else self.hedge_sink.size
+
+    def _is_owed(self) -> bool:
+        """Return whether a client is waiting for peers that have no excuse."""
+        return not self._is_closed and self._has_client() and not (self.excuse is not None and self.excuse())
+
+
+@dataclass(slots=True)
+class _Trial:
+    """The bytes that both sides have delivered for the hedged zips since `started`."""
+
+    started: float
+    duration: float
+    peer_bytes: int = 0
+    hedge_bytes: int = 0
+
+
+class HeadStart:
+    """A node's account of the delay. `cpu_time` returns the seconds for which the node has been running on a CPU."""
+
+    def __init__(
+        self, nursery: Tasks, limits: HeadStartLimits, cpu_time: Callable[[], float] = time.process_time
+    ) -> None:
+        self._nursery = nursery
+        self._limits = limits
+        self._cpu_time = cpu_time
+        self._contests: set[Contest] = set()
+        self._is_ticking = False
+        self._delay = 0.0
+        self._is_behind = False
+        self._late_at = -math.inf
+        self._trial: _Trial | None = None
+        self._losing_rate = DEFAULT_RATE  # the upstream's rate in the last trial that it lost
+        self._lost_at = -math.inf
+
+    async def run(
+        self,
+        contest: Contest,
+        peers: Callable[[], Awaitable[T | None]],
+        hedge: Callable[[], Awaitable[T | None]],
+    ) -> T | None:
+        """Return the result of `peers` or, if that is sooner, of `hedge`, which may be canceled and called again.
+
+        If neither has a result, raise the last SourceError or return None. A PolicyRefusal ends both.
+        """
+        if trio.current_time() >= self._late_at + self._limits.delay_ttl:
+            self._add_delay(-math.inf)
+        waiting = trio.CancelScope()
+
+        async def from_peers() -> T:
+            found = None
+            try:
+                with contest._peers:
+                    found = await peers()
+                self._settle(contest, is_delivered=found is not None)
+            finally:
+                if not contest._close():
+                    waiting.cancel()
+            if found is None:
+                raise NoResult
+            return found
+
+        async def from_upstream() -> T:
+            with waiting:
+                if (found := await self._hedge_when_due(contest, hedge)) is not None:
+                    return found
+            raise NoResult
+
+        attempts = Attempt(from_upstream, 0, PolicyRefusal), Attempt(from_peers, final_errors=PolicyRefusal)
+        self._contests.add(contest)
+        try:
+            return await race(attempts, recoverable=SourceError)
+        except NoResult:
+            return None
+        finally:
+            self._contests.remove(contest)
+            self._count_bytes(contest)
+
+    async def _hedge_when_due(self, contest: Contest, hedge: Callable[[], Awaitable[T | None]]) -> T | None:
+        await wait_for_client()
+        contest._client_since = trio.current_time()
+        if not self._is_ticking:
+            self._is_ticking = True
+            self._nursery.start_soon(self._tick_while_needed)
+        while not contest._is_closed:
+            if not self._needs_hedge(contest):
+                contest._wakeup = trio.Event()
+                await contest._wakeup.wait()
+                continue
+            contest._peer_bytes_before_hedge = contest._peer_bytes
+            try:
+                with trio.CancelScope() as contest._hedge:
+                    found = await hedge()
+                    if not contest._is_closed:
+                        self._late_at = trio.current_time()
+                    return found
+            finally:
+                self._count_bytes(contest)
+                contest._hedge = contest.hedge_sink = None
+        return None
+
+    def _needs_hedge(self, contest: Contest) -> bool:
+        is_due = contest._waited >= contest.timeout or (self._is_behind and not contest.is_in_room())
+        return is_due and contest._is_owed()
+
+    async def _tick_while_needed(self) -> None:
+        try:
+            while any(contest._client_since < math.inf for contest in self._contests):
+                due, cpu_before = trio.current_time() + TICK_INTERVAL, self._cpu_time()
+                await trio.sleep_until(due)
+                # A late wakeup shows that other programs are using the CPUs.
+                busy = self._cpu_time() - cpu_before + trio.current_time() - due
+                self._tick(max(TICK_INTERVAL - busy, 0.0))
+        finally:
+            self._is_ticking = False
+            self._trial = None
+
+    def _tick(self, idle: float) -> None:
+        now = trio.current_time()
+        owed = [contest for contest in self._contests if contest._is_owed()]
+        for contest in owed:
+            contest._waited += idle
+        if any(now - contest._client_since > contest._round_trip and not contest.is_in_room() for contest in owed):
+            self._delay += idle  # The bytes of this tick are deducted before the delay is judged.
+            self._late_at = now
+        self._count_bytes(*self._contests)
+        self._judge_trial(now)
+        for contest in self._contests:
+            if self._needs_hedge(contest):
+                contest._wakeup.set()
+            elif contest._hedge is not None and not contest._is_closed:
+                is_ahead = contest._peer_bytes > max(contest._peer_bytes_before_hedge, contest._hedge_bytes)
+                if is_ahead:
+                    contest._hedge.cancel()
+
+    def _count_bytes(self, *contests: Contest) -> None:
+        """Credit the bytes that peers have delivered since the last call, and count both sides in the trial."""
+        saved = 0.0
+        for contest in contests:
+            before, contest._counted = contest._counted, (contest._peer_bytes, contest._hedge_bytes)
+            from_peers, from_hedge = contest._peer_bytes - before[0], max(contest._hedge_bytes - before[1], 0)
+            saved += from_peers / self._upstream_rate(contest.link)
+            if self._trial is not None and contest._hedge is not None:
+                self._trial.peer_bytes += from_peers
+                self._trial.hedge_bytes += from_hedge
+            elif from_hedge:
+                duration = max(self._limits.min_trial, self._limits.trial_round_trips * contest._round_trip)
+                self._trial = _Trial(trio.current_time(), duration)
+        self._add_delay(-saved)
+
+    def _upstream_rate(self, link: LinkEstimate) -> float:
+        """Return the rate that peers must match. Only a trial shows that it is low, since small zips understate it."""
+        if trio.current_time() < self._lost_at + self._limits.trial_ttl:
+            return self._losing_rate
+        return max(link.rate(), DEFAULT_RATE)
+
+    def _judge_trial(self, now: float) -> None:
+        if (trial := self._trial) is None or now < trial.started + trial.duration:
+            return
+        self._trial = None
+        if 0 < trial.hedge_bytes < trial.peer_bytes * self._limits.min_speedup:
+            self._losing_rate = min(trial.hedge_bytes, trial.peer_bytes) / (now - trial.started)
+            self._lost_at = now
+            self._add_delay(-math.inf)
+
+    def _settle(self, contest: Contest, *, is_delivered: bool) -> None:
+        """Account for the first round trip of a wait, which peers have either shortened or wasted."""
+        waited = trio.current_time() - contest._client_since
+        if waited < 0 or contest._is_closed:
+            return
+        share = 1 / max(sum(other._has_client() for other in self._contests), 1)  # Concurrent waits overlap.
+        if is_delivered:
+            self._add_delay(-share * max(contest._round_trip - waited, 0.0))
+        elif waited > MIN_ROUND_TRIP and not contest.is_in_room():
+            self._add_delay(share * min(contest._waited, contest._round_trip))
+            self._late_at = trio.current_time()
+
+    def _add_delay(self, seconds: float) -> None:
+        self._delay = min(max(self._delay + seconds, 0.0), self._limits.duration)
+        self._is_behind = self._delay >= self._limits.duration or (self._is_behind and self._delay > 0)
