@@ -21,6 +21,7 @@ from p2pmods.go.gomod.zipcheck import check_module_zip
 from p2pmods.node.limits import NodeLimits
 from p2pmods.node.run import run_node
 from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.proxy.fetch.limits import HeadStartLimits
 from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from p2pmods.testing.sumdb import ForkableLog
@@ -274,6 +275,8 @@ async def wait_until_connected(*clients: Client) -> None:
 async def open_world(directory: Path, **limits: Any) -> AsyncIterator[World]:
     # On a busy machine, the threads that read a healthy bucket can miss its deadline, and the node then skips it.
     limits.setdefault("bucket", BucketLimits(fail_fast_timeout=BucketLimits().read_timeout))
+    # It can also use up the head start of a healthy peer.
+    limits.setdefault("head_start", HeadStartLimits(duration=3600))
     world = World(directory, limits=NodeLimits(**limits))
     async with world.upstream.running():
         yield world

@@ -144,7 +144,7 @@ async def test_build_gets_a_large_zip_that_the_seed_is_still_copying(
 
 
 @pytest.mark.limits(
-    search=SearchLimits(min_home_timeout=20.0, max_home_timeout=20.0)
+    search=SearchLimits(home_response_timeout=20.0, max_home_timeout=20.0)
 )  # Wait for the home's response even on a busy machine.
 async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, cluster: Cluster) -> None:
     """The home keeps it only in memory, so the node that requested it announces it."""

@@ -84,7 +84,7 @@ async def fill(provider: Client, *watchers: Mesh) -> None:
             await wait_until(partial(mesh.lookups.locate, key), interval=0.02)
 
 
-@pytest.mark.limits(search=SearchLimits(min_home_timeout=20.0, max_home_timeout=20.0))
+@pytest.mark.limits(search=SearchLimits(home_response_timeout=20.0, max_home_timeout=20.0))
 async def test_teammate_connected_only_by_invite_supplies_public_modules(world: World, cluster: Cluster) -> None:
     world.publish()
     ann, bob, _eve = await start_all(cluster, "office", "office public", "public")

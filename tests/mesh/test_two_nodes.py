@@ -141,7 +141,7 @@ async def test_peers_are_asked_while_the_upstream_is_slow(
     world.publish()
     _ann, bob = await start_pair(cluster)
 
-    async def no_home(self: PeerFetcher, key: FileKey, upstream_latency: float) -> None:
+    async def no_home(self: PeerFetcher, key: FileKey, *_args: object, **_options: object) -> None:
         return None
 
     monkeypatch.setattr(PeerFetcher, "metadata", no_home)

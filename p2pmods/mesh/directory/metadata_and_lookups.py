@@ -154,7 +154,7 @@ class LookupClient:
         first_response_timeout: float,
         *,
         held_only: bool = False,
-        on_fetching: Callable[[str], None] | None = None,
+        on_response: Callable[[str, bool], None] | None = None,
     ) -> tuple[str, MetadataBody] | None:
         """Return a peer's ID and the metadata that it sent, or None to use the upstream instead.
 
@@ -162,8 +162,8 @@ class LookupClient:
         If an earlier response for the same version included the file, return that. `first_response_timeout` is how
         many seconds the home has to start responding.
 
-        A home that lacks the file gets it, and `on_fetching` is then called with its ID. With `held_only`, this node
-        asks a provider instead.
+        A home that lacks the file fetches it, but with `held_only`, this node asks a provider instead. `on_response`
+        gets the ID of a home that has started to respond, and whether it is fetching the file.
         """
         if (cached := self._cached_response(key)) is not None:
             return cached
@@ -179,7 +179,7 @@ class LookupClient:
                 key,
                 held_only=held_only,
                 first_response_timeout=first_response_timeout,
-                on_fetching=on_fetching,
+                on_response=on_response,
             )
         except PeerError:
             return None
@@ -246,7 +246,7 @@ class LookupClient:
         *,
         held_only: bool,
         first_response_timeout: float,
-        on_fetching: Callable[[str], None] | None = None,
+        on_response: Callable[[str, bool], None] | None = None,
     ) -> MetadataBody | None:
         """Request metadata from one node.
 
@@ -266,7 +266,7 @@ class LookupClient:
                     key,
                     held_only=held_only,
                     first_response_timeout=first_response_timeout,
-                    on_fetching=on_fetching,
+                    on_response=on_response,
                 )
                 if metadata is not None:
                     self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
@@ -293,7 +293,7 @@ class LookupClient:
         *,
         held_only: bool,
         first_response_timeout: float,
-        on_fetching: Callable[[str], None] | None = None,
+        on_response: Callable[[str, bool], None] | None = None,
     ) -> MetadataBody | None:
         tree, levels = self._tree_state()
         module = key.module
@@ -306,8 +306,8 @@ class LookupClient:
             response = await self._links.request(*route, deadline=deadline)
         if scope.cancelled_caught:
             return None
-        if on_fetching is not None and response.message == MetadataHead(FETCHING):
-            on_fetching(node)
+        if on_response is not None:
+            on_response(node, response.message == MetadataHead(FETCHING))
         metadata = await self._read(response)
         if metadata is not None and metadata.files.mod is not None and response.message.state == FETCHING:
             self._on_fetched(FileKey(module, FileKind.MOD))

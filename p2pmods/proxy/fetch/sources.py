@@ -35,7 +35,7 @@ from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, syn
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.errors import PolicyRefusal, Unresponsive
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
-from p2pmods.sources.upstream.prefix_search import is_redundant_probe
+from p2pmods.sources.upstream.prefix_search import RedundantProbe, is_redundant_probe, unless_redundant
 from p2pmods.sources.upstream.proxy.client_env import client_env_for
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -209,7 +209,9 @@ class Search:
         self._sources.block_check.start(self._key)
         await mesh.zip_claims.wait_warmed_up()
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
-        from_teammates = partial(self._from_teammates, peers.private_modules, mesh, contest)
+        from_teammates = partial(
+            self._unless_redundant, partial(self._from_teammates, peers.private_modules, mesh, contest)
+        )
         return await peers.head_start.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
 
     async def _from_teammates(
@@ -251,8 +253,22 @@ class Search:
         mesh = private_modules.mesh_for(self._key.module.path)
         if mesh is not None and self._h1 is None and self._refusal is None and has_waiting_client():
             with suppress(Refused):
-                return await private_modules.fetch_copy(mesh, self._key, self._sources.local_by_hash)
+                return await self._unless_redundant(
+                    partial(private_modules.fetch_copy, mesh, self._key, self._sources.local_by_hash)
+                )
         return None
+
+    async def _unless_redundant(self, ask: Callable[[], Awaitable[FetchResult | None]]) -> FetchResult | None:
+        """Call `ask`, but wait for no slow teammate once this search has turned out to be a redundant probe."""
+        if self._key.kind is not FileKind.INFO:
+            return await ask()
+        if self._is_redundant:
+            return None
+        try:
+            return await unless_redundant(self._key.module.path, ask)
+        except RedundantProbe:
+            self._is_redundant = True
+            return None
 
     # Sources of any other module
 

@@ -269,10 +269,11 @@ class VersionLists:
                 return True
         return False
 
-    async def find_copy(self, import_path: str, query: str | None) -> str | None:
+    async def find_copy(self, import_path: str, query: str | None, is_local: bool) -> str | None:
         """Return the path of the available module that provides `import_path` at `query`, or None."""
         with suppress(OSError, StoreError, ZipRefused):
-            for cached_only in (True, False):  # A teammate that has just gone offline delays a query by seconds.
+            # A teammate that has just gone offline delays a query by seconds.
+            for cached_only in (True,) if is_local else (True, False):
                 if await self._is_available(import_path, query, cached_only=cached_only):
                     return import_path
                 if await self.is_package(import_path, query, cached_only=cached_only):
@@ -476,7 +477,10 @@ class VersionLists:
         tried = [cause]
         is_outage = isinstance(cause, Unavailable)
         try:
-            peer_versions = await self._remote_versions(path, self._wanted(path, query_key), is_outage=is_outage)
+            ask_peers = partial(self._remote_versions, path, self._wanted(path, query_key), is_outage=is_outage)
+            peer_versions: list[str] = []
+            with suppress(RedundantProbe):
+                peer_versions = await unless_redundant(path, ask_peers)
             response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
             is_isolated = is_outage and not isinstance(cause, Unresponsive) and not self._upstream.state.is_down

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 from p2pmods.base.errors import InvalidPath, NotFound
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import escape_path
@@ -38,7 +39,8 @@ if TYPE_CHECKING:
 
     ProxyRequest = Callable[[ProxyStep, str], Awaitable[object]]  # Requests a module path from a proxy.
     # Returns the path of the module that provides an import path at a query, if there is a copy of that module.
-    FindCopy = Callable[[str, str | None], Awaitable[str | None]]
+    # If the last argument is true, only copies on this machine count.
+    FindCopy = Callable[[str, str | None, bool], Awaitable[str | None]]
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -155,6 +157,27 @@ async def is_redundant_probe(path: str, *, only_if_nested: bool = False) -> bool
     return probe is not None and probe.path == path and await probe.is_redundant(only_if_nested=only_if_nested)
 
 
+class RedundantProbe(Exception):
+    """The request is a probe whose answer `go` no longer needs."""
+
+
+async def unless_redundant(path: str, ask_peers: Callable[[], Awaitable[T]]) -> T:
+    """Return the result of `ask_peers`. If they are slow, raise RedundantProbe once a local copy answers the search.
+
+    `go` downloads the module that it has found while the search's other probes are still waiting.
+    """
+    probe = _current.get()
+    if probe is None or probe.path != path:
+        return await ask_peers()
+
+    async def watch() -> T:
+        while not await probe.is_redundant(cached_only=True):  # noqa: ASYNC110 - no event marks a new copy
+            await trio.sleep(MAX_ARRIVAL_DELAY)
+        raise RedundantProbe
+
+    return await race([Attempt(ask_peers, DEFAULT_HEAD_START), Attempt(watch)])
+
+
 def needs_newest() -> bool:
     """Return whether the calling task's command may choose a version from the list that it has requested."""
     probe = _current.get()
@@ -244,13 +267,13 @@ class PrefixProbe:
             return True
         return not self._search.is_dependency(self.path, None) and bool(self._import_paths())
 
-    async def is_redundant(self, *, only_if_nested: bool) -> bool:
+    async def is_redundant(self, *, only_if_nested: bool = False, cached_only: bool = False) -> bool:
         """See `is_redundant_probe`."""
         if self._find_copy is None or self._search.is_dependency(self.path, self._version):
             return False
         await trio.sleep_until(self._all_arrived)
         for import_path in self._import_paths() or {self.path}:
-            found = await self._find_copy(import_path, self._version)
+            found = await self._find_copy(import_path, self._version, cached_only)
             if found is None or found == self.path or (only_if_nested and len(found) < len(self.path)):
                 return False
         return True

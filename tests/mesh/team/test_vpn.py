@@ -25,7 +25,7 @@ from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.records import PAUSED
 from p2pmods.protocol.transfer.limits import UploadLimits
-from p2pmods.proxy.fetch.limits import SearchLimits
+from p2pmods.proxy.fetch.limits import HeadStartLimits
 from p2pmods.testing.upstream_faults import status
 from tests.builds.projects.samples import add_project, make_quick
 from tests.builds.replication import test_team as replication
@@ -163,9 +163,7 @@ async def test_provider_that_proves_to_be_behind_a_vpn_is_dropped(world, cluster
     assert await download(world, bob) == "upstream"
 
 
-@pytest.mark.limits(
-    search=SearchLimits(vpn_head_start=0.01), mesh=MeshLimits(slow_peer=SlowPeerLimits(max_stall=3600))
-)
+@pytest.mark.limits(head_start=HeadStartLimits(duration=0), mesh=MeshLimits(slow_peer=SlowPeerLimits(max_stall=3600)))
 @pytest.mark.parametrize("is_origin_up", [True, False])
 async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world, cluster, is_origin_up):
     world.publish(LIB, recorded=False)

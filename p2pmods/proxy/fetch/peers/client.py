@@ -235,18 +235,23 @@ class PeerFetcher:
         cached files, provided that it `has_upstream`. Returns None if the caller should try the upstream.
         """
 
-        def on_fetching(home: str) -> None:
-            contest.excuse = partial(self.activity.is_responsive, meshes[-1], home)
+        def on_response(home: str, is_fetching: bool) -> None:
+            contest.timeout = math.inf
+            if is_fetching:
+                contest.excuse = partial(self.activity.is_responsive, meshes[-1], home)
 
         held_only = has_upstream and self.activity.is_sole_downloader()
         meshes = self.directories(key.module.path)
         for mesh in meshes:
             if mesh is meshes[-1]:
                 timeout = self._limits.home_response_timeout
-                found = await mesh.lookups.metadata(key, timeout, held_only=held_only, on_fetching=on_fetching)
+                found = await mesh.lookups.metadata(key, timeout, held_only=held_only, on_response=on_response)
             else:
                 found = await mesh.lookups.metadata_from_provider(key, self._limits.max_home_timeout)
-            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+            if found is None:
+                continue
+            contest.timeout = math.inf
+            if (result := await self._ingest_metadata(mesh, key, *found)) is not None:
                 return result
         return None
 

@@ -51,7 +51,8 @@ class Contest:
     """The progress of peers and of the hedge on one file.
 
     `link` leads to the file's upstream. While `is_in_room` returns true, the file causes no delay. Whatever the
-    delay, the hedge starts if peers have kept a client waiting for `timeout` seconds without an excuse.
+    delay, the hedge starts if peers have kept a client waiting for `timeout` seconds without an excuse. From then
+    on, a failure of the hedge ends their attempt too.
     """
 
     link: LinkEstimate
@@ -70,6 +71,7 @@ class Contest:
     _hedge: trio.CancelScope | None = None
     _peers: trio.CancelScope = field(default_factory=trio.CancelScope)
     _wakeup: trio.Event = field(default_factory=trio.Event)
+    _has_hedge_failed: bool = False
     _is_closed: bool = False  # peers have nothing more to contribute
 
     def received(self, count: int) -> None:
@@ -189,6 +191,9 @@ class HeadStart:
                     if not contest._is_closed:
                         self._late_at = trio.current_time()
                     return found
+            except SourceError:
+                contest._has_hedge_failed = True
+                raise
             finally:
                 self._count_bytes(contest)
                 contest._hedge = contest.hedge_sink = None
@@ -215,6 +220,8 @@ class HeadStart:
         owed = [contest for contest in self._contests if contest._is_owed()]
         for contest in owed:
             contest._waited += idle
+            if contest._has_hedge_failed and contest._waited >= contest.timeout:
+                contest._peers.cancel()
         if any(now - contest._client_since > contest._round_trip and not contest.is_in_room() for contest in owed):
             self._delay += idle  # The bytes of this tick are deducted before the delay is judged.
             self._late_at = now
@@ -244,7 +251,7 @@ class HeadStart:
         self._add_delay(-saved)
 
     def _upstream_rate(self, link: LinkEstimate) -> float:
-        """Return the rate that peers must match. Only a trial shows that it is low, since small zips understate it."""
+        """Return the rate that peers must match. Only a trial shows that it is low, as small zips understate it."""
         if trio.current_time() < self._lost_at + self._limits.trial_ttl:
             return self._losing_rate
         return max(link.rate(), DEFAULT_RATE)
