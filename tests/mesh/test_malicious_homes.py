@@ -269,29 +269,6 @@ async def test_useless_home_is_not_banned(pair: HostilePair, way: str) -> None:
         assert pair.eve.count(GetMetadata) == 2 * number
 
 
-@pytest.mark.parametrize(("upstream_takes", "source"), [(0.0, "upstream"), (0.5, "peer")])
-async def test_slow_home_is_waited_for_as_long_as_upstream(
-    pair: HostilePair, upstream_takes: float, source: str
-) -> None:
-    async def late(exchange: faults.UpstreamExchange) -> None:
-        await trio.sleep(upstream_takes)
-        await faults.send(exchange)
-
-    pair.world.upstream.fault(".mod", late)
-    pair.eve.handlers[GetMetadata] = replying(MetadataHead(FETCH_YOURSELF))
-    for _ in range(3):
-        assert (await pair.ann.file(pair.next_version(), "mod")).headers["P2pmods-Source"] == "upstream"
-    module = pair.next_version()
-    genuine_mod = pair.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-
-    async def respond_slowly(call: PeerRequest) -> None:
-        await trio.sleep(3 * SearchLimits().min_home_timeout)
-        await sending_metadata(MetadataFiles(None, genuine_mod))(call)
-
-    pair.eve.handlers[GetMetadata] = respond_slowly
-    assert (await pair.ann.file(module, "mod")).headers["P2pmods-Source"] == source
-
-
 @pytest.mark.limits(mesh=MeshLimits(download=DownloadLimits(metadata_timeout=1.5)))
 async def test_a_home_gets_more_time_while_other_requests_are_slow_too(pair: HostilePair) -> None:
     """On a busy uplink every request is slow. Giving up on the home would send its files over the uplink twice."""

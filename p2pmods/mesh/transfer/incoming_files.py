@@ -132,9 +132,6 @@ class IncomingFile(TransferListener):
         """
         self.gate.comes_from(None)
 
-    async def wait_for_follower(self) -> None:
-        await self.gate.wait_for_waiter()
-
     def on_other_progress(self) -> None:
         """Keep peers waiting if they have nothing to read, because this download may be queued behind another one."""
         if not self.visible_size:

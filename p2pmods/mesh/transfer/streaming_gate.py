@@ -147,6 +147,10 @@ class StreamingGate:
         """Record that a peer is waiting for the gate to open."""
         self._has_waiter.set()
 
+    def has_waiter(self) -> bool:
+        """Return whether a peer has requested the zip."""
+        return self._has_waiter.is_set()
+
     async def wait_for_waiter(self) -> None:
         """Wait until a peer has waited for the gate to open."""
         await self._has_waiter.wait()

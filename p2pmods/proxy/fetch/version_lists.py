@@ -66,7 +66,13 @@ from p2pmods.proxy.ingest.fetch_result import (
 )
 from p2pmods.sources.upstream.errors import UnknownHost, Unreachable, Unresponsive, UpstreamFailed
 from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
-from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe, needs_newest
+from p2pmods.sources.upstream.prefix_search import (
+    MAX_DEPTH,
+    RedundantProbe,
+    is_redundant_probe,
+    needs_newest,
+    unless_redundant,
+)
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import SavedResponse

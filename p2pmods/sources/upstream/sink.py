@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
-import trio
-
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -46,10 +44,6 @@ class TransferListener:
 
         Until the sink is restarted, its content is only a candidate, which is partly copied from a local file.
         """
-
-    async def wait_for_follower(self) -> None:
-        """Return as soon as a peer has requested this transfer's bytes."""
-        await trio.sleep_forever()
 
 
 NULL_LISTENER: Final = TransferListener()

@@ -77,7 +77,7 @@ async def test_info_request_goes_to_no_home_first_during_an_outage(world, cluste
     bob = await start_behind(cluster, "bob", ann)
     asked = []
 
-    async def ask_home(_fetcher, key, _latency):
+    async def ask_home(_fetcher, key, *_args, **_options):
         asked.append(key)
 
     monkeypatch.setattr("p2pmods.proxy.fetch.peers.client.PeerFetcher.metadata", ask_home)

@@ -31,6 +31,8 @@ MAX_PROBED_PEERS: Final = 256
 
 @dataclass(slots=True)
 class _Probe:
+    """The latest empty request to one peer."""
+
     sent_at: float = -math.inf
     ended_at: float = -math.inf  # infinite while the probe is in flight
     was_prompt: bool = True  # the result of the last probe that has ended

@@ -21,6 +21,7 @@ import structlog
 import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.concurrency.waiting_clients import needed_while
 from p2pmods.base.errors import (
     P2pmodsError,
     PeerError,
@@ -443,7 +444,7 @@ class PeerFetcher:
         self._leased.add(incoming)
         report_progress(leases, 0, 0, 0.0)
         try:
-            with ExitStack() as shared:
+            with needed_while(gate.has_waiter), ExitStack() as shared:
                 for held in leases:
                     held.claim.release_if_gate_closes(held.lease, gate)
                     shared.enter_context(held.mesh.incoming_files.share(key, held.lease.terms.token, incoming))
