@@ -270,11 +270,9 @@ class OpenClaims:
                 yield claim
             except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
                 failure = error
-            except trio.Cancelled:
-                if claim.outcome == FAILED:  # A parallel download from the upstream has finished first.
-                    claim.outcome = UPSTREAM_ALONE
-                raise
             finally:
+                if failure is None and claim.outcome == FAILED:  # A parallel download from the upstream canceled it.
+                    claim.outcome = UPSTREAM_ALONE
                 claim.leave(is_blameless=isinstance(failure, Unreachable | None))
                 self.outcomes[claim.outcome] += not claim.is_passed_on
                 nursery.cancel_scope.cancel()
