@@ -35,7 +35,7 @@ from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, syn
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.errors import PolicyRefusal, Unresponsive
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
-from p2pmods.sources.upstream.prefix_search import RedundantProbe, is_redundant_probe, unless_redundant
+from p2pmods.sources.upstream.prefix_search import is_redundant_probe, unless_redundant
 from p2pmods.sources.upstream.proxy.client_env import client_env_for
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -134,7 +134,7 @@ class Search:
         self._key = key
         self._h1 = h1
         self._is_zip = key.kind is FileKind.ZIP
-        # How long `home`, which may be waiting for the upstream, runs alone. A claim has a deadline of its own.
+        # How long `home` may hold up `providers` while it waits for the upstream. A claim has its own deadline.
         self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
         self._shared_key = key, client_env_for(key.module.path), is_command_offline()
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
@@ -262,13 +262,11 @@ class Search:
         """Call `ask`, but wait for no slow teammate once this search has turned out to be a redundant probe."""
         if self._key.kind is not FileKind.INFO:
             return await ask()
-        if self._is_redundant:
-            return None
-        try:
-            return await unless_redundant(self._key.module.path, ask)
-        except RedundantProbe:
+
+        def give_up() -> None:
             self._is_redundant = True
-            return None
+
+        return None if self._is_redundant else await unless_redundant(self._key.module.path, ask, give_up)
 
     # Sources of any other module
 
@@ -324,7 +322,9 @@ class Search:
         if self._is_zip or bucket is None or peers is None or not bucket.is_promising(self._key.module):
             return None
         await peers.fetcher.wait_warmed_up()
-        return await none_on_internal_error(peers.fetcher.metadata_from_provider(self._key))
+        contest = Contest(link=self._sources.upstream.link(self._key.module.path))
+        from_peers = partial(peers.fetcher.metadata_from_provider, self._key)
+        return await none_on_internal_error(peers.head_start.run(contest, from_peers, self.bucket))
 
     async def bucket_metadata(self) -> FetchResult | None:
         """Download an `.info` or `.mod` file from the bucket."""

@@ -66,13 +66,7 @@ from p2pmods.proxy.ingest.fetch_result import (
 )
 from p2pmods.sources.upstream.errors import UnknownHost, Unreachable, Unresponsive, UpstreamFailed
 from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
-from p2pmods.sources.upstream.prefix_search import (
-    MAX_DEPTH,
-    RedundantProbe,
-    is_redundant_probe,
-    needs_newest,
-    unless_redundant,
-)
+from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe, needs_newest, unless_redundant
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import SavedResponse
@@ -484,9 +478,7 @@ class VersionLists:
         is_outage = isinstance(cause, Unavailable)
         try:
             ask_peers = partial(self._remote_versions, path, self._wanted(path, query_key), is_outage=is_outage)
-            peer_versions: list[str] = []
-            with suppress(RedundantProbe):
-                peer_versions = await unless_redundant(path, ask_peers)
+            peer_versions = await unless_redundant(path, ask_peers, list[str])
             response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
             is_isolated = is_outage and not isinstance(cause, Unresponsive) and not self._upstream.state.is_down

@@ -157,12 +157,8 @@ async def is_redundant_probe(path: str, *, only_if_nested: bool = False) -> bool
     return probe is not None and probe.path == path and await probe.is_redundant(only_if_nested=only_if_nested)
 
 
-class RedundantProbe(Exception):
-    """The request is a probe whose answer `go` no longer needs."""
-
-
-async def unless_redundant(path: str, ask_peers: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of `ask_peers`. If they are slow, raise RedundantProbe once a local copy answers the search.
+async def unless_redundant(path: str, ask_peers: Callable[[], Awaitable[T]], give_up: Callable[[], T]) -> T:
+    """Return the result of `ask_peers`. If they are slow, return `give_up()` once a local copy answers the search.
 
     `go` downloads the module that it has found while the search's other probes are still waiting.
     """
@@ -173,7 +169,7 @@ async def unless_redundant(path: str, ask_peers: Callable[[], Awaitable[T]]) -> 
     async def watch() -> T:
         while not await probe.is_redundant(cached_only=True):  # noqa: ASYNC110 - no event marks a new copy
             await trio.sleep(MAX_ARRIVAL_DELAY)
-        raise RedundantProbe
+        return give_up()
 
     return await race([Attempt(ask_peers, DEFAULT_HEAD_START), Attempt(watch)])
 
