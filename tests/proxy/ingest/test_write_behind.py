@@ -211,3 +211,15 @@ async def test_burst_writes_only_what_a_response_needs_and_loses_nothing(
     assert [(tmp_path / "node/modules" / name).read_bytes() for name in names] == bodies
     async with world.node(offline=True) as node:
         assert node.node.store.upstream_lists.highest(WIDGET.path) == "v1.1.0"
+
+
+async def test_records_are_on_disk_once_a_command_has_waited_for_verification(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(BurstDetector, "is_active", lambda _self, *, now: True)
+    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)
+    world.publish()
+    async with world.node() as node:
+        await node.file(WIDGET, "mod")
+        await node.control("POST", "prove", {"modules": [str(WIDGET)]})
+        assert (tmp_path / f"node/modules/sumdb/{world.log.name}/lookup/{WIDGET}").exists()

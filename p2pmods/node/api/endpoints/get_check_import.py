@@ -32,7 +32,9 @@ MAX_IMPORT_FILES: Final = 1000  # in one request, because all of them are read b
 @route("POST", "prove")
 async def _prove(node: NodeServices, request: ControlRequest) -> ProveReport:
     with offline_command(request.body.flag("offline")):
-        return await node.file_commands.prove(await request.body.modules(), node.limits.proof_timeout)
+        report = await node.file_commands.prove(await request.body.modules(), node.limits.proof_timeout)
+    await node.commands.wait_written(node.limits.write_behind_timeout)  # A file:// reader needs the records.
+    return report
 
 
 @route("POST", "check")
