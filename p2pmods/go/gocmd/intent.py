@@ -18,6 +18,7 @@ class Intent:
     """What a command requests if Go's module cache lacks it. The defaults are for a client that is not known."""
 
     is_known: bool = False
+    is_repeated: bool = False  # usually nothing but a version list, as for the tools of `go generate`
     downloads_all: bool = False  # the zip of every requirement
     loads_all: bool = True  # the zips of most requirements, rather than those of a few named packages
     describes_all: bool = True  # the `.info` file of every requirement
@@ -39,6 +40,7 @@ class Intent:
         targets = [target for target in command.targets if is_get or (may_have_queries and "@" in target)]
         return cls(
             is_known=True,
+            is_repeated=name == "run",
             downloads_all=downloads_all,
             loads_all=downloads_all or names_all or name in _WHOLE_PROJECT_COMMANDS,
             describes_all=downloads_all or lists_modules,

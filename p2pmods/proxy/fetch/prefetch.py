@@ -60,7 +60,7 @@ SESSIONLESS_PLAN_TTL: Final = 30.0  # Seconds without a request after which clie
 
 
 class Prefetcher:
-    """Runs the workers that carry out the prefetch plans of all commands.
+    """Carries out the prefetch plans of all commands.
 
     Private modules are never prefetched, because only a client's request may reveal them. `may_fetch` returns
     whether prefetching is allowed now; it is not on a metered connection or with a nearly full disk. The
@@ -107,8 +107,11 @@ class Prefetcher:
         if not is_toolchain(key.module.path):
             plan.record_request(key)
             with suppress(StoreError):
-                if not plan.has_missed and (not self._local_files.is_held(key) or self._block_check.needs_probe(key)):
-                    self._on_miss(plan, key.module.path)
+                if not plan.is_prepared and (
+                    not self._local_files.is_held(key) or self._block_check.needs_probe(key)
+                ):
+                    self._on_miss(plan)
+                    self._prepare(plan, key.module.path)
         h1 = plan.request_h1(key)
         if h1 is not None:
             self._prover.record_fetch()  # the build is still going, even if this file is cached
@@ -132,8 +135,9 @@ class Prefetcher:
         if not plan.intent.queries_versions:
             return await self._version_lists.versions(path, upgrades=upgrades)
         plan.record_request(Versions(path))
-        if not plan.has_missed:
-            self._on_miss(plan, path)
+        self._on_miss(plan)
+        if not plan.intent.is_repeated:
+            self._prepare(plan, path)
         self._resume(plan)
         prefetched = plan.lists.pop(path, None)
         if prefetched is None or (listing := await prefetched.wait()) is None:
@@ -159,10 +163,11 @@ class Prefetcher:
                 tasks.start_soon(work)
 
     def fetch_in_background(self, key: FileKey) -> None:
-        """Prefetch one file, even if the command has ended by then. This never contacts a Git host."""
+        """Download one file after the current burst of requests. This never contacts a Git host."""
 
         async def fetch() -> None:
             Waiters().attach_current_task()
+            await self._prover.wait_idle()
             if self._privacy.may_tell_peers(key.module.path) and await self._may_fetch():
                 async with self._limiter:
                     with unattended(), suppress(FetchFailed, StoreError):
@@ -170,14 +175,18 @@ class Prefetcher:
 
         self._nursery.start_soon(fetch)
 
-    def _on_miss(self, plan: PrefetchPlan, path: str) -> None:
-        plan.has_missed = True
-        self._nursery.start_soon(self._activate, plan)
-        if plan.intent.queries_versions and self._privacy.may_tell_peers(path):
-            for preparation in self._preparations:
-                self._nursery.start_soon(self._prepare, preparation)
+    def _on_miss(self, plan: PrefetchPlan) -> None:
+        if not plan.has_missed:
+            plan.has_missed = True
+            self._nursery.start_soon(self._activate, plan)
 
-    async def _prepare(self, preparation: Preparation) -> None:
+    def _prepare(self, plan: PrefetchPlan, path: str) -> None:
+        if not plan.is_prepared and self._privacy.may_tell_peers(path):
+            plan.is_prepared = True
+            for preparation in self._preparations if plan.intent.queries_versions else ():
+                self._nursery.start_soon(self._run_preparation, preparation)
+
+    async def _run_preparation(self, preparation: Preparation) -> None:
         Waiters().attach_current_task()
         if await self._may_fetch():
             with suppress(SourceError):

@@ -136,6 +136,7 @@ class PrefetchPlan:
         self.is_ready = trio.Event()
         self.is_stopped = False
         self.is_started = False
+        self.is_prepared = False  # whether connections have been opened for it
         self.requested: set[Job] = set()
         self.lists: dict[str, SharedWork[VersionResponse | None]] = {}  # prefetched, and not requested yet
         self._open_requests = 0
@@ -208,7 +209,6 @@ class PrefetchPlan:
             self._added.add(module)
             self._select(module)
             self._certain.add(FileKey(module, FileKind.ZIP))
-            self._unprocessed.append(Requirements(module))
 
     def record_go_mod(self, result: FetchResult) -> None:
         """Add the go.mod files of the requirements in a downloaded go.mod, if `go` will read them.
@@ -239,6 +239,9 @@ class PrefetchPlan:
         """Record that the prefetch of a file that is not cached begins."""
         if key.kind is FileKind.ZIP and self.intent.is_known:
             self._add_metadata(key.module)
+            if key.module in self._added:
+                self._likely[FileKind.MOD].budget += BUDGET_PER_REQUEST[FileKind.MOD]
+                self._expect_imports(key.module)
 
     def is_certain(self, key: FileKey) -> bool:
         """Return whether the command is sure to request this file."""
@@ -300,9 +303,6 @@ class PrefetchPlan:
         match job:
             case Versions():
                 self._lists.budget += BUDGET_PER_LIST
-            case Requirements(module):
-                self._likely[FileKind.MOD].budget += BUDGET_PER_REQUEST[FileKind.MOD]
-                self._expect_imports(module)
             case FileKey(module, FileKind.ZIP):
                 self._after_zip(job)
             case FileKey(module, _) if FileKey(module, FileKind.ZIP) in self.requested and self.intent.is_known:

@@ -95,6 +95,16 @@ async def test_one_package_gets_what_its_modules_require_but_not_the_whole_proje
     assert not world.request_count("/other")
 
 
+async def test_command_whose_modules_are_cached_requests_only_version_lists(world):
+    publish(world, ROOT, [publish(world, UNUSED)])
+    directory = project(world, [])
+    async with world.node(sumdb="off", module_cache=f"{directory}-cache") as node:
+        await go(node, directory, f"get {ROOT.path}", GOPROXY=world.upstream.url)
+        world.upstream.log.clear()
+        await go(node, directory, f"get {ROOT.path}@latest")
+    assert {path.rpartition("/")[2] for path in world.upstream.requests} == {"list"}
+
+
 async def test_wrong_guess_is_canceled_and_can_still_be_requested(world):
     publish(world, ROOT, [publish(world, UNUSED)])
     guess, hung_up = f"{UNUSED.path}/@v/v1.0.0.zip", trio.Event()
