@@ -28,7 +28,7 @@ PACKAGES = {
         "directory",
         "transfer",
         "search",
-        "membership upload_policy",
+        "membership upload_rate",
         "discovery",
         "",  # the limits, messages and policies that the folders above share
         "links",

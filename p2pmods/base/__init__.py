@@ -5,4 +5,5 @@
 - `httpd/` is a minimal HTTP/1.1 server, and `concurrency/` has error boundaries, races and backoff for trio.
 - `reports/` declares the types of all JSON reports.
 - `system/` hides the differences between operating systems, and `util/` has small data structures.
+- `metered_connection.py` detects a connection with a data cap.
 """

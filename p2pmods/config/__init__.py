@@ -7,6 +7,8 @@ and defaults to build the `Config`.
 `privacy.py` decides which module paths are private. It builds on `private_lists.py` and `pattern_normalization.py`,
 and for paths shared within a team on `team_paths.py` and `team_patterns.py`.
 
+`network_policy.py` decides what the node may use the network for.
+
 `data_directory.py` creates the data directory, and `secret_files.py` writes files that only their owner can read.
 Most other modules each read or write one file in that directory. `policy/` decides whether a version may be used.
 """

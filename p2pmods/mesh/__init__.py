@@ -11,7 +11,7 @@ Open `mesh.py` first. A `Mesh` is this node's presence in one swarm, and it buil
 - `directory/` finds out which peer has a file or is downloading it.
 
 `builders.py` has one function that constructs each layer, and `coordinator.py` keeps their state machines consistent.
-`sharing_policy.py` decides which files and module paths peers may see, and `upload_policy.py` decides when and how
+`sharing_policy.py` decides which files and module paths peers may see, and `upload_rate.py` decides how
 fast the node uploads. `sumdb_peers.py` exchanges checksum database data with peers, and `report.py` builds the status
 reports. `team/` decides who is in a team, and changes its secret.
 """

@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FilesForPeers
-    from p2pmods.mesh.upload_policy import UploadRateLimiter
+    from p2pmods.mesh.upload_rate import UploadRateLimiter
     from p2pmods.protocol.directory.messages import Capabilities
     from p2pmods.protocol.identity.records import Endpoint, SignedRecord
     from p2pmods.protocol.identity.swarm import Swarm

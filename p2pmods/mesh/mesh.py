@@ -30,7 +30,7 @@ from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.mesh.membership.teammate_status import TeammateStatus
 from p2pmods.mesh.sumdb_peers import SumdbPeers
-from p2pmods.mesh.upload_policy import VPN_RATE, UploadPolicy, upload_rate
+from p2pmods.mesh.upload_rate import VPN_RATE, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined, Suspected
@@ -86,7 +86,6 @@ class Mesh:
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self.teammates = TeammateStatus(self.links, self.roles, policy, lambda: self.local_addresses)
         policy.is_over_vpn = self.teammates.is_over_vpn
-        self._upload_policy = UploadPolicy(settings.upload_limit, settings.metered, policy, self.on_uploads_changed)
         self._publish_addresses(self._read_local_addresses())
         context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
         self.sender.vpn_rate_limiter.rate = VPN_RATE if settings.upload_limit.is_automatic else None
@@ -160,7 +159,6 @@ class Mesh:
             for work in (
                 self.roles,
                 self.replication,
-                self._upload_policy,
                 self._identification,
                 self.holders,
                 watch,
@@ -173,6 +171,9 @@ class Mesh:
             if self._mdns is not None:
                 self._services.start_soon(self._mdns.run, self.local_addresses)
             task_status.started()
+            with self.policy.network.watching(self._on_uploads_changed):
+                self.teammates.publish()
+                await trio.sleep_forever()
 
     def stop_listening(self) -> None:
         """Leave new connections and datagrams to the mesh that has taken over the port. Open links keep working."""
@@ -189,7 +190,7 @@ class Mesh:
         self.bans.unban_all()
         self._coordinator.home.forget_failures(now=trio.current_time())
 
-    def on_uploads_changed(self) -> None:
+    def _on_uploads_changed(self) -> None:
         """Tell the peers that uploads have started or stopped."""
         self.store_advertiser.refresh()
         self.teammates.publish()
@@ -219,6 +220,10 @@ class Mesh:
     def suppliers(self) -> frozenset[str]:
         """Return the online peers, except the teammates that say that they are not uploading."""
         return frozenset(node for node in self.connected() if self.teammates.why_not_uploading(node) is None)
+
+    def spared(self) -> frozenset[str]:
+        """Return the `suppliers` that are only a last resort, because their batteries are low."""
+        return frozenset(filter(self.teammates.is_spared, self.connected()))
 
     @property
     def is_cut_off_by_vpn(self) -> bool:
@@ -388,7 +393,7 @@ class Mesh:
         self.zip_claims.on_network_changed(was_alone=self.lookups.is_alone)
         self.links.reset("the network changed", keep=keep)
         self._publish_addresses(flags)
-        self._upload_policy.on_network_changed()
+        self.policy.network.on_network_changed()
         self.roles.wake()
         self._discovery.on_network_changed(self.local_addresses)
         if self._mdns is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pmods.base.problems import Code
+from p2pmods.config.network_policy import Purpose
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.membership.table import MemberState
 
@@ -176,8 +177,10 @@ def _state(mesh: Mesh, node: str) -> str:
 def mesh_report(mesh: Mesh) -> MeshReport:
     """Return the state of the mesh itself."""
     sent = mesh.sender.statistics()
+    network = mesh.policy.network
+    suspension = None if network.is_paused else network.problem(Purpose.UPLOAD)
     report: MeshReport = {
-        "state": "paused" if mesh.policy.paused else "on",
+        "state": "paused" if network.is_paused else "on",
         "problem": None,
         "swarm": mesh.swarm.name,
         "database": mesh.policy.database,
@@ -186,8 +189,8 @@ def mesh_report(mesh: Mesh) -> MeshReport:
         # The JSON keys are frozen: "unreached" lists failing configured addresses, "reluctance" is why uploads are
         # suspended, and "given" counts uploads.
         "unreached": _unreached(mesh),
-        "reluctance": mesh.policy.suspend_reason,
-        "code": Code.METERED if mesh.policy.is_metered and mesh.policy.suspend_reason else "",
+        "reluctance": None if suspension is None else suspension.text,
+        "code": "" if suspension is None else suspension.code,
         "upload_limit": mesh.sender.rate_limiter.rate,
         "offered": len(mesh.store_advertiser),
         "given": {"files": sent.files, "bytes": sent.bytes},

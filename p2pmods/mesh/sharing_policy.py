@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.config.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.trust.evidence import SumdbProof
 
@@ -26,6 +27,7 @@ class SharingPolicy:
     `database` is the name of that database, as it appears in proofs. `is_public` says that anyone may join the
     swarm. `is_team_module` matches the private paths that this swarm's members share with each other and with
     nobody else. `hides_projects`, if given, returns whether a project may be hidden from the team, and blocks.
+    Without `network`, uploads are never suspended.
     """
 
     def __init__(
@@ -36,7 +38,9 @@ class SharingPolicy:
         is_public: bool,
         is_team_module: Callable[[str], bool] = lambda _: False,
         hides_projects: Callable[[], bool] | None = None,
+        network: NetworkPolicy | None = None,
     ) -> None:
+        self.network = network or NetworkPolicy()
         self.is_public = is_public
         self.database = database
         self.is_team_module = is_team_module
@@ -47,17 +51,26 @@ class SharingPolicy:
         self.may_sign: Callable[[str], bool] = lambda _node: True
         # Whether a teammate is reached over a VPN. See `TeammateStatus.is_over_vpn`.
         self.is_over_vpn: Callable[[str], bool] = lambda _node: False
-        self.paused = False  # whether the user has paused uploads
-        self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
-        self.metered_known = trio.Event()
         # this machine's VPN addresses, over which nothing is uploaded; always empty in a team
         self.vpn_addresses: frozenset[str] = frozenset()
-        self.suspend_reason: str | None = None  # why uploads are suspended although the user did not pause them
 
     @property
     def is_uploading(self) -> bool:
-        """Whether the node is uploading at all."""
-        return not self.paused and self.suspend_reason is None
+        """Whether the node uploads even what peers could get elsewhere."""
+        return self.network.allows(Purpose.UPLOAD)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the node sends at least metadata, and files that are requested by hash.
+
+        A node that is serving but not uploading is *spared*. It advertises no zips, and its teammates request them
+        by hash when a command has no other source.
+        """
+        return self.network.allows(Purpose.UPLOAD if self.is_public else Purpose.TEAMMATE_COMMAND)
+
+    def is_serving_over(self, local_host: str) -> bool:
+        """Return whether the node is serving over links whose local address is `local_host`."""
+        return self.is_serving and local_host not in self.vpn_addresses
 
     def is_uploading_over(self, local_host: str) -> bool:
         """Return whether the node is uploading over links whose local address is `local_host`."""
@@ -80,13 +93,17 @@ class SharingPolicy:
             return True
         return not await trio.to_thread.run_sync(self._hides_projects)
 
+    def may_advertise(self, stored: StoredFile) -> bool:
+        """Return whether the directory may list this node as a provider of the file."""
+        return self.may_upload(stored) and (self.is_uploading or stored.key.kind is not FileKind.ZIP)
+
     def may_upload(self, stored: StoredFile) -> bool:
         """Return whether peers may download this file.
 
         An `.info` file has no proof; it travels with a verified `.mod`.
         """
         if (
-            not self.is_uploading
+            not self.is_serving
             or stored.key.kind is FileKind.INFO
             or not self._privacy.may_tell_peers(stored.key.module.path)
         ):

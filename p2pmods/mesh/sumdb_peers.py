@@ -88,11 +88,11 @@ class SumdbPeers:
     async def _handle_request(self, call: PeerRequest) -> None:
         """Answer a peer's request.
 
-        If the node is not uploading over this link, it sends only tree heads. Records and tiles would reveal which
+        If the node is not serving over this link, it sends only tree heads. Records and tiles would reveal which
         modules it has.
         """
         request: SumdbRequest = call.message
-        if not self._policy.is_uploading_over(call.local_host):
+        if not self._policy.is_serving_over(call.local_host):
             if not isinstance(request, AskHead):
                 await call.reply(NotHeld())
                 return

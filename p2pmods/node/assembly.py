@@ -62,7 +62,11 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
 
     `cleanup` closes the sockets to upstreams and peers. The caller must unwind it only after all tasks have ended.
     """
-    core = build_core(context)
+
+    def full_reason() -> str | None:
+        return ingest.disk_limiter.full_reason()  # a cycle: eviction asks the swarms which zips peers have
+
+    core = build_core(context, full_reason)
     cleanup.callback(core.swarms.close)
     upstream = build_upstream(context, core)
     cleanup.callback(upstream.proxy.close)
@@ -110,6 +114,7 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
 
 async def _start_background_tasks(parts: NodeParts) -> None:
     background, swarms = parts.context.background, parts.core.swarms
+    background.start_soon(supervised, "network policy", parts.core.network.run)
     await background.start(parts.ingest.maintenance.run)
     await parts.upstream.start(background)
     await background.start(supervised, "checksum database", parts.sumdb.client.run)

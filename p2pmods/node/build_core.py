@@ -13,6 +13,7 @@ import trio
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.builds.projects.sessions import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
+from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.config.setup_record import strict_token
@@ -28,7 +29,7 @@ from p2pmods.store.trust.manifest import Signers
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config import Config
@@ -71,11 +72,15 @@ class CoreParts:
     alarms: Alarms
     burst: BurstDetector
     deferred_writes: DeferredWrites
+    network: NetworkPolicy
     swarms: Swarms  # has no meshes until `build_sharing` has run
 
 
-def build_core(context: NodeContext) -> CoreParts:
-    """Build the core objects, and create the node key if this is the first start."""
+def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> CoreParts:
+    """Build the core objects, and create the node key if this is the first start.
+
+    `full_reason` is `DiskLimiter.full_reason`.
+    """
     config = context.config
     key = NodeKey(config.data, load_or_create(config.data, secrets.token_bytes(SEED_SIZE)))
     sessions = SessionRegistry(
@@ -90,6 +95,9 @@ def build_core(context: NodeContext) -> CoreParts:
     context.store.set_rules(rules.current)
     unproven_deliveries = UnprovenDeliveries(time.time)
     burst = BurstDetector()
+    network = NetworkPolicy(
+        has_upload_limit=not config.upload_limit.is_automatic, metered=config.metered, full_reason=full_reason
+    )
     return CoreParts(
         key=key,
         names=MachineNames(config.data, config.name),
@@ -105,5 +113,6 @@ def build_core(context: NodeContext) -> CoreParts:
         alarms=Alarms(context.store, unproven_deliveries),
         burst=burst,
         deferred_writes=DeferredWrites(context.background, lambda: burst.background_delay(now=trio.current_time())),
-        swarms=Swarms(config, privacy, rules, context.background, context.limits.mesh),
+        network=network,
+        swarms=Swarms(config, privacy, rules, network, context.background, context.limits.mesh),
     )

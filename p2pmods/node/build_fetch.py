@@ -11,6 +11,7 @@ from p2pmods.builds.projects.follower import Follower
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.config.network_policy import Purpose
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
 from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
 from p2pmods.proxy.fetch.cache_contents import CachedCopy, LocalFiles
@@ -142,7 +143,7 @@ def build_fetch(
     return FetchParts(
         fetcher=fetcher,
         version_lists=version_lists,
-        prefetcher=_build_prefetcher(context, core, ingest, sources, fetcher, version_lists),
+        prefetcher=_build_prefetcher(context, core, sources, fetcher, version_lists),
         cooldown=cooldown,
         peers=sources.peers,
         local_files=local_files,
@@ -194,17 +195,11 @@ def _build_peers(
 def _build_prefetcher(
     context: NodeContext,
     core: CoreParts,
-    ingest: IngestParts,
     sources: Sources,
     fetcher: Fetcher,
     version_lists: VersionLists,
 ) -> Prefetcher:
-    async def may_prefetch() -> bool:
-        """Wait until it is known whether the connection is metered, and return whether to prefetch."""
-        policy = core.swarms.policy
-        await policy.metered_known.wait()
-        return not policy.is_metered and ingest.disk_limiter.full_reason() is None
-
+    may_prefetch = partial(core.network.may_download, Purpose.PREFETCH)
     preparations = [sources.upstream.connect_early]
     if (database := context.config.sumdb) is not None:
         preparations.append(partial(sources.upstream.connect_to_sumdb, database.name, url=database.url))

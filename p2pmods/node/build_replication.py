@@ -77,7 +77,7 @@ def build_replication(
     from p2pmods.builds.replication.seed_queue import SeedQueue
 
     swarms, limits = core.swarms, context.limits.mesh.seeds
-    gate = parts.gate = CopyGate(lambda: swarms.policy, swarms.meshes, ingest.disk_limiter, config.data, limits)
+    gate = parts.gate = CopyGate(core.network, swarms.meshes, config.data, limits)
     if keeps_own:
         _add_keeper(parts, gate, context, core, upstream, fetch)
     if fetch.peers is not None:

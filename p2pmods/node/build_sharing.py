@@ -149,5 +149,6 @@ def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:
         core.alarms,
         context.background,
         context.limits.build_cache,
+        network=core.network,
         caches_in_use=caches_in_use,
     )

@@ -20,7 +20,7 @@ from p2pmods.config.joined_swarms import Memberships, read_memberships
 from p2pmods.config.load import has_custom_sumdb
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
-from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.mesh.upload_rate import UploadRateLimiter
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
     FAILING,
@@ -270,7 +270,7 @@ def current_capabilities(policy: SharingPolicy, sumdb: SumdbClient, upstream: Up
         kind = PROXY if "url" in steps else ORIGIN
     flags = HAS_SUMDB if sumdb.statistics().state in ("ok", "unreached") else 0
     flags |= UPLOADS if policy.is_uploading else 0
-    flags |= METERED if policy.is_metered else 0
+    flags |= METERED if policy.network.is_metered else 0
     flags |= CAPTIVE if statistics.is_captive else 0
     flags |= FAILING if statistics.state == "offline" else 0
     success = statistics.last_success

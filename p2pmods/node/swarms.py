@@ -34,6 +34,7 @@ from p2pmods.config.joined_swarms import (
 )
 from p2pmods.config.load import has_custom_sumdb
 from p2pmods.config.machine_labels import read_names
+from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.config.policy.rules import Rules
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.rule_reloading import TeamRestrictions
@@ -52,7 +53,6 @@ from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.team.administered_teams import AdministeredTeams
 from p2pmods.mesh.team.rotation import ROTATED_REASON, Rotation
 from p2pmods.mesh.team.secret_rotation import announce_leaving
-from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.node.control.mesh_commands import MeshCommands
 from p2pmods.node.swarm_runner import (
     CUSTOM_SUMDB,
@@ -107,7 +107,13 @@ class Swarms:
     """
 
     def __init__(
-        self, config: Config, privacy: Privacy, rules: LiveRules | None, nursery: Tasks, limits: MeshLimits
+        self,
+        config: Config,
+        privacy: Privacy,
+        rules: LiveRules | None,
+        network: NetworkPolicy,
+        nursery: Tasks,
+        limits: MeshLimits,
     ) -> None:
         self._rules = rules
         self.on_change: Callable[[], None] = lambda: None
@@ -115,9 +121,7 @@ class Swarms:
         self._parts: MeshParts | None = None  # set by `build`
         self._limits = limits
         self._nursery = nursery
-        # The policy of a node without a mesh. It only tracks whether the connection is metered.
-        self._meshless_policy = SharingPolicy("", privacy, is_public=False)
-        self._is_watching_metered = False
+        self._network = network
         self._privacy = privacy
         self._damage: BrokenFile | None = None  # set while the saved memberships are unknown
         try:
@@ -128,7 +132,7 @@ class Swarms:
         self._runners: list[SwarmRunner] = []
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
-        self.commands = MeshCommands(self.meshes, why_off := mesh_problem(config))
+        self.commands = MeshCommands(self.meshes, network, why_off := mesh_problem(config))
         self.problem = str(why_off) if why_off else None  # why the node runs no mesh; teams are saved even then
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
@@ -163,11 +167,6 @@ class Swarms:
     def address(self) -> str | None:
         """The `host:port` at which the peers of `first` reach this node."""
         return None if self.first is None else self.first.address
-
-    @property
-    def policy(self) -> SharingPolicy:
-        """A sharing policy that knows whether the connection is metered, even if the node is in no swarm."""
-        return self._meshless_policy if self.first is None else self.first.policy
 
     @property
     def is_public(self) -> bool:
@@ -553,15 +552,8 @@ class Swarms:
             except UserError as error:
                 log.warning("failed to join swarm", swarm=swarm.name, reason=str(error))
                 failure = error if swarm == required else failure
-        await self._watch_metered_without_mesh()
         if failure is not None:
             raise failure
-
-    async def _watch_metered_without_mesh(self) -> None:
-        if not self._runners and not self._is_watching_metered:
-            self._is_watching_metered = True
-            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._meshless_policy, lambda: None)
-            await self._nursery.start(supervised, "metered connection monitor", watch.run)
 
     def _add_runner(self, swarm: SwarmSetting, parts: MeshParts) -> SwarmRunner:
         """Create the mesh of `swarm`, which the caller must run. Raises UserError."""
@@ -571,8 +563,8 @@ class Swarms:
             is_public=swarm == PUBLIC_SWARM,
             is_team_module=partial(self.shares_path, swarm),
             hides_projects=partial(parts.hides_projects, swarm.name),
+            network=self._network,
         )
-        policy.paused = self.commands.paused
         config, ports = self._mesh_config(swarm)
         old = self._predecessor(swarm)
         sockets = None
@@ -657,7 +649,7 @@ class StoppedSwarms(Swarms):
     """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
-        super().__init__(config, privacy, None, nursery, MeshLimits())
+        super().__init__(config, privacy, None, NetworkPolicy(), nursery, MeshLimits())
 
     def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Choose the port that the node will use for `swarm`, and return its endpoints. Raises UserError."""

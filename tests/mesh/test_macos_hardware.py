@@ -10,8 +10,8 @@ import ifaddr
 import psutil
 import pytest
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, on_mains, read_interfaces
-from p2pmods.mesh.upload_policy import battery_charge
+from p2pmods.base.system.battery import battery_charge, on_mains
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
 
 
 @pytest.mark.posix("ioctl")

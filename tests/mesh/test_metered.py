@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.mesh import upload_policy
-from p2pmods.mesh.upload_policy import BUSCTL_COMMAND, UploadPolicy, is_metered, suspend_reason
+from p2pmods.base.metered_connection import BUSCTL_COMMAND, is_metered
+from p2pmods.config import network_policy
 from p2pmods.protocol.directory.messages import METERED, UPLOADS
-from tests.mesh.test_upload_policy import AUTO, FIXED, OFF
+from tests.config.conditions import set_conditions
 
 if TYPE_CHECKING:
     from tests.mesh.hostile_pair import HostilePair
@@ -76,36 +76,15 @@ def test_command_only_reads_one_property() -> None:
     assert BUSCTL_COMMAND[-1] == "Metered"
 
 
-def test_metered_connection_stops_uploads_by_default() -> None:
-    assert suspend_reason(AUTO, None, metered=True) == "the connection is metered"
-    assert suspend_reason(AUTO, 100, metered=False) is None
-    for limit in (OFF, FIXED):
-        assert suspend_reason(limit, None, metered=True) is None
-
-
-async def test_metered_node_does_not_fetch_for_others(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
-    metered: list[bool | None] = [True]
-
-    async def fake_is_metered() -> bool | None:
-        await trio.lowlevel.checkpoint()
-        return metered[0]
-
-    monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
-    monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
-    policy, capabilities = pair.mesh.policy, pair.mesh.context.capabilities
-    await UploadPolicy(AUTO, None, policy, lambda: None).check()
-    assert (await pair.ann.status())["mesh"]["reluctance"] == "the connection is metered"
-    assert capabilities().flags & (METERED | UPLOADS) == METERED
+@pytest.mark.parametrize(("limit", "flags"), [("auto", METERED), ("off", METERED | UPLOADS)])
+async def test_metered_node_does_not_fetch_for_others(cluster, limit: str, flags: int) -> None:
+    ann = await cluster.start("ann", upload_limit=limit)
+    network, capabilities = ann.node.mesh.policy.network, ann.node.mesh.context.capabilities
+    await set_conditions(network, metered=True)
+    assert (await ann.status())["mesh"]["reluctance"] == (None if flags & UPLOADS else "the connection is metered")
+    assert capabilities().flags & (METERED | UPLOADS) == flags
     assert not capabilities().is_capable
-    await UploadPolicy(OFF, None, policy, lambda: None).check()
-    assert policy.suspend_reason is None
-    assert not capabilities().is_capable  # The user allows uploads, but homes still do not grant it leases.
-    await UploadPolicy(AUTO, False, policy, lambda: None).check()
-    assert capabilities().is_capable
-    metered[0] = None
-    await UploadPolicy(AUTO, True, policy, lambda: None).check()
-    assert not capabilities().flags & UPLOADS
-    await UploadPolicy(AUTO, None, policy, lambda: None).check()
+    await set_conditions(network)
     assert capabilities().is_capable
 
 
@@ -117,7 +96,7 @@ async def test_metered_state_is_checked_after_a_sleep(pair: HostilePair, monkeyp
         checked.set()
         return None
 
-    monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
+    monkeypatch.setattr(network_policy, "is_metered", fake_is_metered)
     pair.mesh._on_resume()
     with trio.fail_after(10):
         await checked.wait()

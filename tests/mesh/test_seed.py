@@ -289,7 +289,7 @@ async def test_full_or_paused_seed_postpones_copies(
         "store": "the cache is near its disk_limit",
         "in use": "the cache is near its disk_limit",
         "disk": "the disk is",
-        "paused": "uploads are off (paused)",
+        "paused": "uploads are paused",
     }[reason]
     assert report["problem"].startswith(expected)
     assert (report["copied"], report["waiting"]) == (0, 1)

@@ -57,6 +57,6 @@ def test_info_is_never_shared_by_itself() -> None:
 
 def test_nothing_is_shared_while_paused() -> None:
     paused = policy()
-    paused.paused = True
+    paused.network.set_paused(True)
     assert not paused.may_upload(stored(PROOF))
     assert paused.may_ask("example.org/a")

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.base.system.battery import battery_charge
 from p2pmods.config.values import UploadLimit
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.mesh import upload_policy
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
-from p2pmods.mesh.upload_policy import WIFI_RATE, battery_charge, suspend_reason, upload_rate
+from p2pmods.mesh.upload_rate import WIFI_RATE, upload_rate
 from p2pmods.protocol.directory.messages import (
     PIECE_THRESHOLD,
     UPLOADS,
@@ -40,6 +40,7 @@ from p2pmods.protocol.transfer.messages import (
     ZipName,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
+from tests.config.conditions import set_conditions
 from tests.mesh.hostile_peer import digest
 from tests.mesh.samples import interface
 from tests.mesh.test_shared_files import body, cache_module, refused
@@ -76,12 +77,6 @@ def test_wifi_is_capped_and_ethernet_is_not(
     limit: UploadLimit, interfaces: list[Interface], rate: float | None
 ) -> None:
     assert upload_rate(limit, select_addresses(interfaces, "", 1).kinds) == rate
-
-
-def test_low_battery_stops_uploads_by_default() -> None:
-    assert suspend_reason(AUTO, 49, metered=False) == "the battery is at 49%"
-    for limit, charge in ((AUTO, 50), (AUTO, None), (OFF, 1), (FIXED, 1)):
-        assert suspend_reason(limit, charge, metered=False) is None
 
 
 def supply(directory: Path, **attributes: str) -> None:
@@ -153,7 +148,8 @@ async def test_paused_node_does_not_reveal_its_files(pair: HostilePair, how: str
         case "paused":
             await pair.ann.control("POST", "pause", {"paused": True})
         case _:
-            pair.mesh.policy.suspend_reason = "the battery is at 20%"
+            pair.mesh.policy.is_public = True
+            await set_conditions(pair.mesh.policy.network, charge=20)
     actual = await responses()
     assert actual[:3] == empty_responses[:3]
     assert actual[3].locations == empty_responses[3].locations
@@ -187,24 +183,16 @@ async def test_teams_and_an_explicit_limit_allow_vpns(pair: HostilePair, monkeyp
 
 
 @pytest.mark.slow
-async def test_node_reports_why_it_does_not_share(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_reports_why_it_does_not_share(pair: HostilePair) -> None:
     module = pair.next_version()
     await cache_module(pair, module)
     mesh = pair.mesh
-    reconsidered = []
-    monkeypatch.setattr(upload_policy, "battery_charge", lambda: 20)
-    policy = upload_policy.UploadPolicy(
-        AUTO, False, mesh.policy, lambda: reconsidered.append(mesh.policy.is_uploading)
-    )
-    await policy.check()
+    await set_conditions(mesh.policy.network, charge=20)
     assert await refused(pair.eve, pair.ann, GetFile(module.path, module.version, ZIP, 0)) == BUSY
     report = (await pair.ann.status())["mesh"]
     assert report["reluctance"] == "the battery is at 20%"
     assert not can_upload(pair)
-    await policy.check()
-    monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
-    await policy.check()
-    assert reconsidered == [False, True]
+    await set_conditions(mesh.policy.network)
     assert (await pair.ann.status())["mesh"]["reluctance"] is None
     assert can_upload(pair)
     assert (await pair.ann.get(FileKey(module, FileKind.ZIP))).status_code == 200
@@ -218,7 +206,7 @@ async def test_node_that_does_not_share_sends_no_pieces(pair: HostilePair) -> No
     name = ZipName(module.path, module.version, hashlib.sha256(pair.world.zips[module]).digest(), None)
     response = await pair.eve.ask(pair.ann, Follow(name, 0, pair.eve.record))
     await anext(response)
-    pair.mesh.policy.suspend_reason = "the battery is at 20%"
+    await set_conditions(pair.mesh.policy.network, charge=20)
     assert await refused(pair.eve, pair.ann, GetPieces(name, 0, 1)) == BUSY
     await response.discard()
     assert await refused(pair.eve, pair.ann, Follow(name, 0, pair.eve.record)) == BUSY

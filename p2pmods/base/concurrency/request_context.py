@@ -59,6 +59,7 @@ class RequestContext(NamedTuple):
     uses_reserve: bool = False  # files are stored even if the disk is low on space; see `store/free_space.py`
     may_use_vcs: bool = True  # false for a client that must not make the node run version control
     may_prompt: bool = True  # false if no command may be run for credentials, because it might ask the user
+    is_last_resort: bool = False  # the other sources have failed; see `last_resort`
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
     command: CommandRequest | None = None  # set if the private patterns of the requesting command are known
@@ -133,6 +134,11 @@ def version_control(*, is_allowed: bool) -> AbstractContextManager[None]:
 def unattended() -> AbstractContextManager[None]:
     """Keep this block, and the tasks started in it, from running version control or a credential command."""
     return using_context(_current.get()._replace(may_use_vcs=False, may_prompt=False))
+
+
+def last_resort() -> AbstractContextManager[None]:
+    """Let this block, and the tasks started in it, download zips from teammates whose batteries are low."""
+    return using_context(_current.get()._replace(is_last_resort=True))
 
 
 def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:

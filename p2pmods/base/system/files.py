@@ -390,3 +390,11 @@ def _mount_points(mounts: Path) -> Iterator[tuple[Path, str]]:
     for line in lines:  # proc(5): ID, parent, device, root, mount point, options, …, -, type, source, options
         fields, _, rest = line.partition(" - ")
         yield Path(_OCTAL.sub(lambda match: chr(int(match[1], 8)), fields.split(" ")[4])), rest.split(" ")[0]
+
+
+def read_sysfs_value(path: Path) -> str:
+    """Return the first 64 characters of a small file, stripped, or "" if it cannot be read."""
+    try:
+        return path.read_text("ascii", "replace")[:64].strip()
+    except OSError:
+        return ""

@@ -17,6 +17,7 @@ import trio
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.errors import PeerError
 from p2pmods.base.util.token_bucket import PeerRateLimiter
+from p2pmods.config.network_policy import Purpose
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict, sign_attestations
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.proxy.alarms.kinds import build_conflict_id, conflicting_builders
@@ -146,7 +147,7 @@ class ConflictHandler:
         readers: list[Callable[[], Awaitable[bytes]]] = [
             partial(trio.to_thread.run_sync, candidate.read, compiled) for candidate in caches
         ]
-        if teammate is not None and not teammate.mesh.policy.is_metered:
+        if teammate is not None and teammate.mesh.policy.network.allows(Purpose.PREFETCH_COMPILED):
             readers.append(partial(teammate.download, compiled))
         for read in readers:
             with suppress(OSError, PeerError):

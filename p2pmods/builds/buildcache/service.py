@@ -28,6 +28,7 @@ from p2pmods.builds.buildcache.reproducibility_check import SourceChecker, Verdi
 from p2pmods.builds.buildcache.server import BuildCacheServer
 from p2pmods.builds.buildcache.teammate_client import BuildCacheClient
 from p2pmods.config.build_cache_switch import FILE_NAME, is_on
+from p2pmods.config.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
@@ -93,6 +94,7 @@ class BuildCache:
         tasks: Tasks,
         limits: BuildCacheLimits,
         *,
+        network: NetworkPolicy,
         caches_in_use: Callable[[set[GoCache]], set[GoCache]] = set,
     ) -> None:
         self.limits = limits
@@ -102,6 +104,7 @@ class BuildCache:
         self.switch = data / FILE_NAME  # This file exists while the shared build cache is on.
         self._data = data
         self._meshes = meshes
+        self._network = network
         self._signers = signers
         self._tasks = tasks
         self._index = BuildCacheIndex(data)
@@ -172,9 +175,8 @@ class BuildCache:
             await build.create_cache()
         download = BuildDownload(build, self.is_on, self._count_download)
         try:
-            await self._download(
-                download, only=(await build.list_packages()).missing if await self._is_metered() else None
-            )
+            may_prefetch = await self._network.may_download(Purpose.PREFETCH_COMPILED)
+            await self._download(download, only=None if may_prefetch else (await build.list_packages()).missing)
             await self._record_downloads(download)
             if await trio.to_thread.run_sync(build.cache.exists):
                 await self._index_results(download, in_background=False)
@@ -273,15 +275,9 @@ class BuildCache:
                     teammates.setdefault(node, BuildCacheClient(mesh, node, self._downloaded, self.limits))
         return teammates
 
-    async def _is_metered(self) -> bool:
-        policies = [mesh.policy for mesh in self._meshes()]
-        for policy in policies:
-            await policy.metered_known.wait()
-        return any(policy.is_metered for policy in policies)
-
     async def _prefetch(self, download: BuildDownload) -> None:
         """Download for a running build. This is speculative, so a metered connection is not used for it."""
-        if await self._is_metered():
+        if not await self._network.may_download(Purpose.PREFETCH_COMPILED):
             return
         while not await trio.to_thread.run_sync(download.build.cache.exists):  # noqa: ASYNC110 - `go` creates it
             await trio.sleep(CACHE_POLL_INTERVAL)

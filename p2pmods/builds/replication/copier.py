@@ -18,12 +18,11 @@ from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import unattended
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import PeerError, SourceError, StoreError, SumdbError, describe_error
-from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.all_meshes import directories
+from p2pmods.mesh.transfer.by_hash import requests_for
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.replication_queue import QueuedVersion
-from p2pmods.protocol.transfer.messages import KINDS, GetByHash
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
 from p2pmods.proxy.ingest.spool import Spool
@@ -91,16 +90,12 @@ class Copier:
         keys = await trio.to_thread.run_sync(lambda: {need: need.key for need in sorted(needs)})
         local = await trio.to_thread.run_sync(self._fetcher.local_files.filter_held, list(keys.values()))
         public = [key for need, key in keys.items() if not need.h1 and key not in local]
-        private = [
-            GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
-            for need, key in keys.items()
-            if (digest := h1_digest(need.h1)) is not None
-        ]
-        found = {
-            *local,
-            *await mesh.lookups.locate_all(public),
-            *(await mesh.by_hash.locate(private) if private else ()),
-        }
+        private = requests_for({key: need.h1 for need, key in keys.items()})
+        holders = await mesh.by_hash.locate(private) if private else {}
+        for key, providers in (await mesh.lookups.locate_all(public)).items():
+            holders[key] = [provider.node for provider in providers]
+        spared = mesh.spared()
+        found = {*local, *(key for key, nodes in holders.items() if not spared.issuperset(nodes))}
         versions: dict[ModuleVersion, list[Need]] = {}
         for need, key in keys.items():
             if key in found:
@@ -185,7 +180,8 @@ class Copier:
 
     def _is_usable_provider(self, mesh: Mesh, holder: Provider) -> bool:
         is_over_vpn = mesh.links.local_host(holder.node) in mesh.policy.vpn_addresses
-        return holder.node != mesh.node_id and not mesh.bans.is_banned(holder.node) and not is_over_vpn
+        is_avoided = mesh.bans.is_banned(holder.node) or mesh.teammates.is_spared(holder.node)
+        return holder.node != mesh.node_id and not is_avoided and not is_over_vpn
 
     async def _copy_metadata(self, mesh: Mesh, copy: QueuedVersion, nodes: Sequence[str]) -> None:
         """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""

@@ -84,7 +84,7 @@ class CatalogExchange:
             await self._load_teams()
             for team in list(self.teams.values()):
                 team.catalogs.expire(team.mesh.policy.is_member, now=time.time())
-                if team.mesh.policy.is_uploading:
+                if team.mesh.policy.is_serving:
                     await self._read_logs(team)
                     await self._notify_neighbors(team)
                 await self._save(team)
@@ -172,7 +172,7 @@ class CatalogExchange:
 
     async def _on_request(self, mesh: Mesh, call: PeerRequest) -> None:
         team, request = await self._team_of(mesh), call.message
-        if team is None or not mesh.policy.is_uploading:
+        if team is None or not mesh.policy.is_serving:
             await call.refuse(BUSY, "this node is not sharing now")
         elif isinstance(request, ListCatalogs):
             await call.reply(team.catalogs.changes_since(request.cursor))

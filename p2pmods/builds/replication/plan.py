@@ -52,6 +52,7 @@ class TeamView:
     sets: Mapping[bytes, ProjectSet]
     online: frozenset[str]
     is_team_module: Callable[[str], bool]
+    spared: frozenset[str] = frozenset()  # the online members that supply builds, but no copies
 
     @cached_property
     def holders(self) -> dict[bytes, set[str]]:
@@ -320,7 +321,7 @@ def _add_jobs(plan: Plan, chosen: Mapping[Candidate, _Offer], here: set[Need]) -
             if need.h1:
                 plan.private.setdefault(need, candidate.node)
         if missing := candidate.needs - here:
-            online = team.online.intersection(team.holders.get(item.prefix, ()))
+            online = team.online.intersection(team.holders.get(item.prefix, ())) - team.spared
             job = jobs.get(item.digest) or Job(team.name, item.digest, frozenset(), online, demand)
             jobs[item.digest] = job._replace(missing=job.missing | missing)
     plan.jobs = list(jobs.values())

@@ -109,7 +109,8 @@ class Replicator:
 
     def _state(self) -> object:
         teams = [
-            (team, team.catalogs.members, team.mesh.suppliers(), self._role(team.name)) for team in self._teams()
+            (team, team.catalogs.members, team.mesh.suppliers(), team.mesh.spared(), self._role(team.name))
+            for team in self._teams()
         ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
         wishes = planner.projects.version, planner.extras.used_files.version
@@ -150,6 +151,7 @@ class Replicator:
             sets=catalogs.sets,
             online=mesh.suppliers(),
             is_team_module=mesh.policy.is_team_module,
+            spared=mesh.spared(),
         )
 
     async def copy(self) -> None:

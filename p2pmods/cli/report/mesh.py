@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable, printable_problem
+from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural
 from p2pmods.config.machine_labels import read_names, short_id, with_names
@@ -220,7 +221,9 @@ def uploads_text(mesh: MeshReport) -> str:
     if mesh["state"] == "paused":
         return "paused"
     if reason := mesh.get("reluctance"):
-        return f"suspended ({printable(reason)})"
+        is_spared = mesh.get("code") == Code.LAST_RESORT
+        state = "only to teammates that have no other source" if is_spared else "suspended"
+        return f"{state} ({printable(reason)})"
     return f"on ({plural(mesh['offered'], 'file')} offered to peers)"
 
 

@@ -143,17 +143,17 @@ class StoreAdvertiser:
 
     def _refresh_file(self, key: FileKey) -> None:
         try:
-            files = self._store.indexed_copies(key, is_scan=True) if self._policy.is_uploading else []
+            files = self._store.indexed_copies(key, is_scan=True) if self._policy.is_serving else []
         except StoreError:
             return
-        shareable = next(filter(self._policy.may_upload, files), None)
+        shareable = next(filter(self._policy.may_advertise, files), None)
         if shareable is not None:
             self._offer(shareable)
         elif self._offered.pop(key, None) is not None:
             self._advertiser.withdraw(key_of_file(self._swarm, key))
 
     def _offer(self, stored: StoredFile) -> None:
-        if not self._policy.may_upload(stored) or not stored.sha256:
+        if not self._policy.may_advertise(stored) or not stored.sha256:
             return
         holding = Holding(key_of_file(self._swarm, stored.key), bytes.fromhex(stored.sha256), stored.size)
         if self._offered.get(stored.key) != holding:

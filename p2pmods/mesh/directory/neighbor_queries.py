@@ -111,7 +111,7 @@ class NeighborVersions:
             await call.refuse(NOT_HELD, str(error))
             return
         versions: list[str] = []
-        if self._policy.is_uploading_over(call.local_host):
+        if self._policy.is_serving_over(call.local_host):
             # This runs in a thread because it is slow if there are many versions.
             versions = await trio.to_thread.run_sync(self._shareable_versions, path)
         await call.reply(Versions(tuple(sort_versions(versions)[-MAX_VERSIONS:])))
@@ -193,7 +193,7 @@ class TeamManifests:
         if (
             module is not None
             and self._policy.is_team_module(module.path)
-            and self._policy.is_uploading_over(call.local_host)
+            and self._policy.is_serving_over(call.local_host)
         ):
             found = await self._peer_files.signed_manifest(
                 module, or_copy=isinstance(call.message, GetCopiedManifest)

@@ -197,7 +197,7 @@ class DirectoryServer:
         if isinstance(response, Providers):
             others = self._without_self(response.holders)
             return Providers(others, response.records) if others else FetchYourself(0)
-        if isinstance(response, LookupReply):
+        if isinstance(response, LookupReply) and not self._policy.is_serving_over(call.local_host):
             locations = [
                 Location(self._without_self(location.holders), location.download) for location in response.locations
             ]

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import ifaddr
-import psutil
 
+from p2pmods.base.system.battery import on_mains
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.base.util.addresses import parse_ip
 from p2pmods.config.values import Address
@@ -203,7 +203,7 @@ IPInterface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 MAX_INTERFACES: Final = 256  # A container host may have thousands, which the mesh does not use.
 _SYSFS: Final = Path("/sys/class/net")
-POWER_SUPPLY_DIR: Final = Path("/sys/class/power_supply")
+
 _PREFERENCE: Final = (InterfaceKind.WIRED, InterfaceKind.LAN, InterfaceKind.WIFI)
 
 
@@ -365,49 +365,6 @@ def _addresses_by_interface(
 def _can_be_dialed(address: IPAddress) -> bool:
     """Exclude link-local IPv6, which needs a scope. Link-local IPv4 is allowed for networks without DHCP."""
     return not (address.is_unspecified or address.is_multicast or (address.version == 6 and address.is_link_local))
-
-
-def on_mains(power: Path = POWER_SUPPLY_DIR) -> bool | None:
-    """Return whether this machine is on AC power rather than on a battery, or None if that is unknown."""
-    found = batteries(power)
-    if found is None:
-        state = system_battery()
-        return None if state is None else state[0]
-    return not any(read_sysfs_value(battery / "status") == "Discharging" for battery in found)
-
-
-def system_battery() -> tuple[bool, int] | None:
-    """Return whether the battery is plugged in and its charge in percent, or None if it is absent or unknown.
-
-    This is for macOS and Windows. On Linux, psutil would mistake the battery of a mouse for the machine's.
-    """
-    try:
-        state = psutil.sensors_battery()
-    except (AttributeError, OSError, RuntimeError, NotImplementedError, psutil.Error):  # Some systems lack the call.
-        return None
-    if state is None or state.power_plugged is None:
-        return None
-    return bool(state.power_plugged), round(state.percent)
-
-
-def batteries(power: Path = POWER_SUPPLY_DIR) -> list[Path] | None:
-    """Return the machine's batteries in /sys, or None on systems other than Linux."""
-    if sys.platform != "linux":
-        return None
-    try:
-        # The scope "Device" marks the battery of a peripheral, such as a mouse.
-        supplies = [directory for directory in power.iterdir() if read_sysfs_value(directory / "scope") != "Device"]
-    except OSError:
-        return []
-    return [directory for directory in supplies if read_sysfs_value(directory / "type") == "Battery"]
-
-
-def read_sysfs_value(path: Path) -> str:
-    """Return the first 64 characters of a small file, stripped, or "" if it cannot be read."""
-    try:
-        return path.read_text("ascii", "replace")[:64].strip()
-    except OSError:
-        return ""
 
 
 def record_flags(interfaces: Iterable[Interface], *, mains: bool | None) -> int:

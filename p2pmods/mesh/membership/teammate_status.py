@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.mesh.messages import LinkStatus
-from p2pmods.protocol.identity.records import LOW_BATTERY, METERED, PAUSED
+from p2pmods.protocol.identity.records import LOW_BATTERY, METERED, PAUSED, SPARED
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,27 +54,33 @@ class TeammateStatus:
         return not self._policy.is_public and local_host in self._local_addresses().vpn_addresses
 
     def why_not_uploading(self, node: str) -> str | None:
-        """Return why a teammate says that it is not uploading, or None."""
-        flags = 0
-        if (reported := self._reported.get(node)) is not None:
-            flags = reported.flags
-        elif not self._policy.is_public and (signed := self._roles.machine.directors.get(node)) is not None:
-            flags = signed.record.flags
+        """Return why a teammate says that it sends nothing, even as a last resort, or None."""
+        flags = 0 if self.is_spared(node) else self._flags(node)
         return next((reason for flag, reason in _REASONS.items() if flags & flag), None)
+
+    def is_spared(self, node: str) -> bool:
+        """Return whether a teammate wants to send a zip only to a command that has no other source."""
+        return bool(self._flags(node) & SPARED)
+
+    def _flags(self, node: str) -> int:
+        if (reported := self._reported.get(node)) is not None:
+            return reported.flags
+        signed = None if self._policy.is_public else self._roles.machine.directors.get(node)
+        return 0 if signed is None else signed.record.flags
 
     @property
     def own_flags(self) -> int:
-        """The record flag that says why this node is not uploading, or 0."""
+        """The record flags that say why this node is not uploading, or 0."""
         policy = self._policy
         if policy.is_public or policy.is_uploading:
             return 0
-        if policy.paused:
-            return PAUSED
-        return METERED if policy.is_metered else LOW_BATTERY
+        if policy.is_serving:
+            return LOW_BATTERY | SPARED
+        return PAUSED if policy.network.is_paused else METERED
 
     def publish(self) -> None:
         """Tell the team that this node has started or stopped uploading."""
-        self._roles.machine.set_flags(self.own_flags, among=sum(_REASONS), now=trio.current_time())
+        self._roles.machine.set_flags(self.own_flags, among=sum(_REASONS) | SPARED, now=trio.current_time())
         self._roles.wake()
         for node in self._links.linked():
             self.report_to(node)

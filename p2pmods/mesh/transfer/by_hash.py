@@ -15,6 +15,7 @@ import trio
 from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, PeerError
+from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import ByteSink, read_file
@@ -23,7 +24,7 @@ from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import KINDS, MAX_QUERIED_FILES, FileHead, GetByHash, Have, WhichByHash
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.response import PeerResponse
@@ -93,8 +94,11 @@ class HashClient:
         self._holders.record_delivery(response.node_id)
         return response.node_id
 
-    async def locate(self, wanted: Sequence[GetByHash]) -> dict[FileKey, list[str]]:
-        """Return some of the teammates that claim to have each of these files. The claims are not verified."""
+    async def locate(self, wanted: Sequence[GetByHash], among: Collection[str] = ()) -> dict[FileKey, list[str]]:
+        """Return some of the teammates that claim to have each of these files. The claims are not verified.
+
+        If `among` is given, no other teammate is asked.
+        """
         found: dict[FileKey, list[str]] = {}
 
         def receive(node: str, query: WhichByHash, response: object) -> None:
@@ -118,12 +122,13 @@ class HashClient:
         queries = _queries(wanted)
         deadline = trio.current_time() + self._limits.inventory_timeout
         sample = wanted[:: len(wanted) // MAX_SAMPLED_FILES + 1]
-        nearby = {node for file in sample for stage in self._holders.stages(file.module) for node in stage}
+        nearby = among or {node for file in sample for stage in self._holders.stages(file.module) for node in stage}
         async with open_tasks() as tasks:
             for node in self._usable(nearby, ()):
                 tasks.start_soon(ask, node)
+        missing = [] if among else [file for file in wanted if file.key not in found]
         async with open_tasks() as tasks:
-            for query in _queries([file for file in wanted if file.key not in found]):
+            for query in _queries(missing):
                 tasks.start_soon(survey, query)
         return found
 
@@ -194,6 +199,15 @@ class HashClient:
             return await self._holders.request(node, request, deadline=deadline)
         self._bans.unresponsive.ban(node, now=trio.current_time())
         raise PeerError(node, "timed out")
+
+
+def requests_for(hashes: Mapping[FileKey, str]) -> list[GetByHash]:
+    """Return a request for each file that has a valid `h1:` hash."""
+    return [
+        GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
+        for key, h1 in hashes.items()
+        if (digest := h1_digest(h1)) is not None
+    ]
 
 
 def _discard(response: PeerResponse) -> None:

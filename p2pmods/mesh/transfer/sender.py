@@ -17,7 +17,7 @@ from p2pmods.go.gomod.h1 import h1_text
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
-from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.mesh.upload_rate import UploadRateLimiter
 from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import (
     BUSY,
@@ -204,6 +204,8 @@ class FileSender:
 
     async def refuse_if_not_uploading(self, call: PeerRequest) -> bool:
         """Refuse the request if the node is not uploading over this link. Return whether it was refused."""
+        if isinstance(call.message, GetByHash) and self.policy.is_serving_over(call.local_host):
+            return False
         if not self.policy.is_uploading:
             await call.refuse(BUSY, "uploads are paused")
         elif not self.policy.is_uploading_over(call.local_host):
@@ -247,7 +249,7 @@ class FileSender:
 
     async def which_by_hash(self, call: PeerRequest) -> None:
         """Answer a WhichByHash request, which is allowed only in a team."""
-        if self.policy.is_public or not self.policy.is_uploading_over(call.local_host):
+        if self.policy.is_public or not self.policy.is_serving_over(call.local_host):
             await call.refuse(NOT_HELD, "not available")
         else:
             await call.reply(await trio.to_thread.run_sync(self._which, call.message.files))
@@ -345,14 +347,13 @@ class FileSender:
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
-        is_uploading = self.policy.is_uploading_over(call.local_host)
-        may_share = is_uploading and self.policy.may_look_up(path)
+        may_share = self.policy.is_serving_over(call.local_host) and self.policy.may_look_up(path)
         metadata = self.peer_files.cached_metadata(request) if may_share else None
         if may_share and metadata is None and await self.peer_files.reverify(request.key.module):
             metadata = self.peer_files.cached_metadata(request)
         if metadata is not None:
             await self._send_metadata_body(call, MetadataHead(READY), metadata)
-        elif request.cached_only or not is_uploading:
+        elif request.cached_only or not self.policy.is_uploading_over(call.local_host):
             await call.reply(MetadataHead(FETCH_YOURSELF))
         else:
             await call.reply_stream(MetadataHead(FETCHING))

@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.base.problems import Problem
-from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.base.problems import Code, Problem
 from p2pmods.mesh.report import merged_peer_reports, mesh_report, peer_reports
-from p2pmods.protocol.transfer.messages import KINDS, GetByHash
+from p2pmods.mesh.transfer.by_hash import requests_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
@@ -26,6 +25,7 @@ if TYPE_CHECKING:
     )
     from p2pmods.base.reports.sessions import ProviderCounts
     from p2pmods.builds.replication.seed_queue import SeedQueue
+    from p2pmods.config.network_policy import NetworkPolicy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.messages import Holding
@@ -37,10 +37,10 @@ class MeshCommands:
     `meshes` returns the mesh of each swarm. If there is none, `problem` says why.
     """
 
-    def __init__(self, meshes: Callable[[], list[Mesh]], problem: Problem | None) -> None:
+    def __init__(self, meshes: Callable[[], list[Mesh]], network: NetworkPolicy, problem: Problem | None) -> None:
         self._meshes = meshes
         self.problem = problem
-        self.paused = False  # also applies to meshes that start later
+        self._network = network
         self.seed_queue: SeedQueue | None = None  # set if the node is a seed
 
     def _first(self) -> Mesh | None:
@@ -55,6 +55,8 @@ class MeshCommands:
         report: MeshReport = {**mesh_report(mesh), "seed": self._seed()}
         if mesh.policy.is_uploading and all(other.is_cut_off_by_vpn for other in self._meshes()):
             report["reluctance"] = "only teammates are served over a VPN"
+        if not mesh.policy.is_uploading and self.uploading_teams():
+            report["code"] = Code.LAST_RESORT
         return report
 
     def peers(self) -> PeersReport:
@@ -111,16 +113,12 @@ class MeshCommands:
         }
 
     def uploading_teams(self) -> list[Mesh]:
-        """Return the meshes of the teams that this node is uploading to."""
-        return [mesh for mesh in self._meshes() if not mesh.policy.is_public and mesh.policy.is_uploading]
+        """Return the meshes of the teams that this node uploads to, if only as a last resort."""
+        return [mesh for mesh in self._meshes() if not mesh.policy.is_public and mesh.policy.is_serving]
 
     def pause(self, paused: bool) -> PauseReport:
         """Pause or resume all uploads and advertising, until the node stops. Downloads from peers continue."""
-        self.paused = paused
-        for mesh in self._meshes():
-            if mesh.policy.paused != paused:
-                mesh.policy.paused = paused
-                mesh.on_uploads_changed()
+        self._network.set_paused(paused and bool(self._meshes()))  # Without a mesh, the command fails.
         return {"mesh": self.mesh()}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
@@ -149,11 +147,7 @@ class MeshCommands:
         located: dict[FileKey, list[str]] = {}
         for mesh in self._meshes():
             if not mesh.policy.is_public:
-                wanted = [
-                    GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
-                    for key, h1 in hashes.items()
-                    if (digest := h1_digest(h1)) is not None and mesh.policy.may_ask(key.module.path)
-                ]
+                wanted = requests_for({key: h1 for key, h1 in hashes.items() if mesh.policy.may_ask(key.module.path)})
                 for key, nodes in (await mesh.by_hash.locate(wanted)).items():
                     located.setdefault(key, []).extend(nodes)
         return located

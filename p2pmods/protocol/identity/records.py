@@ -41,6 +41,7 @@ SERVES_LEAVES: Final = 32  # implements crowd mode, in which a director acts for
 PAUSED: Final = 64
 METERED: Final = 128
 LOW_BATTERY: Final = 256
+SPARED: Final = 512  # with LOW_BATTERY: it still serves a command that has no other source
 
 _DOMAIN: Final = "node record"
 

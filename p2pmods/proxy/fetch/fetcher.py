@@ -97,6 +97,7 @@ def team_sources(search: Search) -> SourceTable:
     yield _source(search.bucket)
     yield _source(search.origin, is_fail_fast=True)
     yield _source(search.team_copies)
+    yield _source(search.spared_teammates, is_fail_fast=True)
     yield _source(search.bucket_as_last_resort)
     yield _source(search.end_if_redundant)
     if search.retry_unresponsive_upstream():  # there is no copy, and the connection may only be slow
@@ -115,6 +116,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers, is_fail_fast=True)
     yield _source(search.neighbors)
+    yield _source(search.spared_teammates, is_fail_fast=True)
     yield _source(search.bucket_as_last_resort)
     yield _source(search.end_if_redundant)
     if search.retry_unresponsive_upstream():  # no peer has the file, and the connection may only be slow

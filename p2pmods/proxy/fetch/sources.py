@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import is_command_offline
+from p2pmods.base.concurrency.request_context import current_context, is_command_offline, last_resort
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client, until_client_waits
@@ -206,6 +206,8 @@ class Search:
         assert peers is not None
         if (mesh := peers.private_modules.mesh_for(self._key.module.path)) is None:
             return None
+        if not current_context().may_prompt and not has_waiting_client():
+            return None  # Replication decides for itself when a search of the team is worthwhile.
         self._sources.block_check.start(self._key)
         await mesh.zip_claims.wait_warmed_up()
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
@@ -296,6 +298,26 @@ class Search:
         if found is not None and not is_offline and not self._is_not_found:
             sources.upstream.record_stand_in()
         return found
+
+    async def spared_teammates(self) -> FetchResult | None:
+        """Request the file by hash from the teammates whose batteries are low, because the upstream has failed.
+
+        They advertise no zips. Without a go.sum, the hash comes from a manifest or from the checksum database.
+        """
+        sources, key = self._sources, self._key
+        peers = sources.peers
+        is_needed = has_waiting_client() and self._upstream_error is not None and key.kind is not FileKind.INFO
+        if not is_needed or peers is None or not any(mesh.spared() for mesh in peers.fetcher.meshes()):
+            return None
+        with last_resort():
+            if peers.private_modules.mesh_for(key.module.path) is not None:
+                return await self.teammates() or await self.team_copies()
+            records = [] if self._h1 else await sources.prover.expected_hashes(key, is_required=True)
+            if (h1 := records[0].h1 if records else self._h1) is None:
+                return None
+            sources.block_check.start(key)
+            is_offline = sources.upstream.state.is_down
+            return await none_on_internal_error(peers.fetcher.by_hash(key, h1, is_offline=is_offline))
 
     async def running_search(self) -> FetchResult | None:
         """Wait for a search for the same file that another client has started, for example one without a go.sum.
@@ -434,9 +456,10 @@ class Search:
     def retry_unresponsive_upstream(self) -> bool:
         """Allow another attempt at the upstream if it was only unresponsive and a client is waiting.
 
-        Returns whether another attempt is allowed.
+        Returns whether another attempt is allowed. A client that has joined an unattended search makes that attempt
+        in a search of its own, which may use its credentials and version control.
         """
-        is_needed = has_waiting_client() and not self._is_redundant
+        is_needed = has_waiting_client() and current_context().may_prompt and not self._is_redundant
         if should_retry := isinstance(self._upstream_error, Unresponsive) and is_needed:
             self._upstream_error = None
         return should_retry

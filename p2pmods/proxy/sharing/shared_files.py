@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
+from p2pmods.config.network_policy import Purpose
 from p2pmods.go.gomod.info import format_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.version_list import sort_versions
@@ -136,7 +137,7 @@ class SharedFiles:
 
     def versions(self, path: str) -> list[str]:
         """Return the highest MAX_LISTED_VERSIONS versions of a module whose `listed_kind` may be uploaded."""
-        if not self._policy.may_ask(path) or not self._policy.is_uploading:
+        if not self._policy.may_ask(path) or not self._policy.is_serving:
             return []
         kind = listed_kind(path)
         cached = (version for version, kinds in self._local_files.kinds_by_version(path).items() if kind in kinds)
@@ -158,9 +159,9 @@ class SharedFiles:
     async def fetch_metadata(self, request: GetMetadata) -> MetadataBody | None:
         """Fetch the requested metadata anonymously from the upstream, then return it as if it were cached.
 
-        Returns None if the fetch fails or the connection is metered.
+        Returns None if the fetch fails or the network policy forbids it.
         """
-        if self._policy.is_metered:
+        if not await self._policy.network.may_download(Purpose.FETCH_FOR_PEER):
             return None
         key = request.key
         proof = self._sumdb.start(key.module)  # In parallel with the file, because the peer needs both.

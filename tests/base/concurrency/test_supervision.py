@@ -18,6 +18,7 @@ from p2pmods.base.concurrency.supervision import (
     supervised,
 )
 from p2pmods.base.errors import StoreError
+from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.go.gomod.info import parse_info
 from p2pmods.mesh.directory.seed_requests import SeedRequests
 from p2pmods.mesh.directory.zip_claim import OpenClaims
@@ -26,7 +27,6 @@ from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
-from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.membership.machine import Membership
@@ -202,7 +202,7 @@ FAULTY: Final = (
     (Store, "check_disk"),
     (SwimDriver, "_act"),
     (SwimDriver, "_send"),
-    (UploadPolicy, "check"),
+    (NetworkPolicy, "check"),
 )
 
 

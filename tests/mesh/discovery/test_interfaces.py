@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 import ifaddr
 import pytest
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, on_mains, read_interfaces, record_flags, select_addresses
+from p2pmods.base.system.battery import on_mains
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces, record_flags, select_addresses
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED
 from tests.mesh.samples import interface
 

@@ -17,7 +17,7 @@ from p2pmods.cli.report.mesh import peers_text, teammates_text
 from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.config.values import Address, parse_address
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.mesh import upload_policy
+from p2pmods.mesh import upload_rate
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import LinkStatus
@@ -30,6 +30,7 @@ from p2pmods.testing.upstream_faults import status
 from tests.builds.projects.samples import add_project, make_quick
 from tests.builds.replication import test_team as replication
 from tests.builds.replication.test_keeper import GADGET
+from tests.config.conditions import set_conditions
 from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.samples import interface
 from tests.mesh.team.test_document_sync import create, impatient, invite, start, sync  # noqa: F401 (a fixture)
@@ -105,7 +106,7 @@ async def test_zip_crosses_a_vpn_only_if_the_upstream_fails(world, cluster, size
     await cache(world, ann, bob)
     await bob.file(WIDGET, "mod")
     sender = ann.node.mesh.sender
-    assert sender.vpn_rate_limiter.rate == upload_policy.VPN_RATE
+    assert sender.vpn_rate_limiter.rate == upload_rate.VPN_RATE
     throttled = count_bytes(sender.vpn_rate_limiter)
     if fault:
         world.upstream.fault(".zip", fault)
@@ -236,11 +237,11 @@ async def test_reports_say_why_a_teammate_is_not_uploading(cluster, monkeypatch,
         mesh.teammates._reported = SimpleNamespace(get=lambda _node: None, pop=lambda *_: None)
     if reason == "paused":
         await bob.control("POST", "pause", {"paused": True})
-    else:
-        with monkeypatch.context() as patch:
-            patch.setattr(upload_policy, "battery_charge", lambda: 5)
-            bob.node.mesh._upload_policy._metered = reason == "metered connection"
-            await bob.node.mesh._upload_policy.check()
+    elif reason == "metered connection":
+        await set_conditions(bob.node.mesh.policy.network, metered=True)
+    else:  # An older node sends nothing on a low battery.
+        monkeypatch.setattr("p2pmods.mesh.membership.teammate_status.SPARED", 0)
+        await set_conditions(bob.node.mesh.policy.network, charge=5)
     await wait_until(lambda: not mesh.suppliers())
     report = await ann.status()
     assert f"is not uploading ({reason})" in peers_text(report["all_peers"])

@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
-from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.mesh.upload_rate import UploadRateLimiter
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.proxy.ingest.spool import MAX_IN_MEMORY, Spool

@@ -155,7 +155,7 @@ async def test_private_paths_and_unlinked_nodes_are_refused(case: RelayHarness, 
 
 
 async def test_paused_node_does_not_relay(case: RelayHarness) -> None:
-    case.policy.paused = True
+    case.policy.network.is_paused = True
     assert await case.receive(relay_request()) == BUSY
     assert case.downloads == []
 
@@ -349,7 +349,7 @@ async def test_concurrent_requests_by_hash_share_one_download(case: RelayHarness
 
 @pytest.mark.parametrize("why", ["public", "private", "paused", "no name"])
 async def test_request_by_hash_is_not_forwarded_for_unshared_files(case: RelayHarness, why: str) -> None:
-    case.policy.is_public, case.policy.paused = why == "public", why == "paused"
+    case.policy.is_public, case.policy.network.is_paused = why == "public", why == "paused"
     path = {"private": case.private, "no name": "../etc"}.get(why, WIDGET.path)
     await case.receive(FindFor(path, WIDGET.version, ZIP, SHA))
     assert (case.found, len(case.uploads)) == ([], 1), "it is handled as a GetByHash, which is refused"

@@ -13,7 +13,7 @@ from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.receiver import holders_of_most_common
 from p2pmods.mesh.transfer.sender import FileSender, OpenFile
-from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.mesh.upload_rate import UploadRateLimiter
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Provider
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import UploadLimits

@@ -9,10 +9,10 @@ import pytest
 import trio
 import trio.testing
 
+from p2pmods.config import network_policy
 from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gomod.h1 import parse_go_sum
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh import upload_policy
 from p2pmods.proxy.fetch.prefetch_plan import (
     BUDGET_PER_REQUEST,
     EARLY_ZIPS_IN_FLIGHT,
@@ -202,7 +202,7 @@ async def test_private_module_is_not_prefetched(world: World) -> None:
 async def test_nothing_is_prefetched_on_a_metered_connection(
     world: World, monkeypatch: pytest.MonkeyPatch, mesh: bool, setting: str | None
 ) -> None:
-    monkeypatch.setattr(upload_policy, "is_metered", metered_check := MeteredCheck())
+    monkeypatch.setattr(network_policy, "is_metered", metered_check := MeteredCheck())
     modules = [world.publish(module) for module in MODULES[:10]]
     settings = {**(world.meshed() if mesh else {}), **({"metered": setting} if setting else {})}
     async with world.node(**settings) as node:
@@ -217,7 +217,7 @@ async def test_nothing_is_prefetched_on_a_metered_connection(
 async def test_prefetching_waits_for_the_metered_check_but_requests_do_not(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upload_policy, "is_metered", metered_check := MeteredCheck())
+    monkeypatch.setattr(network_policy, "is_metered", metered_check := MeteredCheck())
     modules = [world.publish(module) for module in MODULES[:10]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)

@@ -8,7 +8,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
-from p2pmods.base.problems import HINT, Problem
+from p2pmods.base.problems import HINT, Code, Problem
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.options import data_option, json_option
@@ -23,6 +23,7 @@ from p2pmods.cli.report.mesh import (
     resume_hint,
     state_text,
     swarms_of,
+    uploads_text,
 )
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.terminal.module_counts import join_with_and
@@ -176,8 +177,10 @@ def format_offered(report: OfferedReport) -> list[str]:
         return Problem(f"Nothing is offered because peer sharing is off: {text}.", hint).lines
     if mesh["state"] == "paused":
         return ["Nothing is offered because uploads are paused.", *hint_lines(resume_hint())]
-    if reason := mesh.get("reluctance"):
-        return [f"Nothing is offered because uploads are suspended ({printable(reason)})."]
+    if mesh.get("reluctance"):
+        is_spared = mesh.get("code") == Code.LAST_RESORT
+        subject = "Cached modules are offered" if is_spared else "Nothing is offered because uploads are"
+        return [f"{subject} {uploads_text(mesh)}."]
     swarms = report.get("swarms", [mesh["swarm"]])
     teams = [f"team {printable(name)}" for name in swarms if name != PUBLIC]
     database = printable(mesh["database"])

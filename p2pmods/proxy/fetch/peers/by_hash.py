@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import (
     PeerError,
@@ -25,12 +26,12 @@ from p2pmods.base.errors import (
 )
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester
@@ -141,6 +142,7 @@ async def receive_by_hash(
     cannot reach.
     """
     digest = h1_digest(h1)
+    spared = _spared(mesh, key) if allow_relay else ()  # A relay is the last resort of another node.
     rejected_peers: list[str] = []
     spool, found = ingester.spool(), None
     try:
@@ -148,7 +150,12 @@ async def receive_by_hash(
             try:
                 spool.restart()  # the previous peer may have sent a partial or wrong file
                 node = await mesh.by_hash.fetch(
-                    key, digest, spool, exclude=rejected_peers, allow_relay=allow_relay, on_received=on_received
+                    key,
+                    digest,
+                    spool,
+                    exclude={*rejected_peers, *spared},
+                    allow_relay=allow_relay,
+                    on_received=on_received,
                 )
                 found = await accept(spool, Source(SourceKind.PEER, node, time.time()))
             except (PeerError, StoreError, Unavailable):
@@ -160,6 +167,12 @@ async def receive_by_hash(
         if found is None:
             spool.discard()
     return found
+
+
+def _spared(mesh: Mesh, key: FileKey) -> frozenset[str]:
+    """Return the teammates to leave alone. Sending a `.mod` file costs them hardly more than refusing it."""
+    is_justified = has_waiting_client() and (key.kind is not FileKind.ZIP or current_context().is_last_resort)
+    return frozenset() if is_justified else mesh.spared()
 
 
 async def download_by_hash(ingester: Ingester, upstream: Upstream, key: FileKey, h1: str) -> FetchResult | None:

@@ -34,6 +34,7 @@ from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.config.machine_labels import short_id
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.all_meshes import directories, teams_first
+from p2pmods.mesh.transfer.by_hash import requests_for
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.claimant import FetchFrom
@@ -334,22 +335,27 @@ class PeerFetcher:
         meshes = self.directories(path)
         claimed = [version for mesh in meshes for version in await mesh.version_lists.ask(path)]
         listed = select_claimed(path, claimed, query, self._limits.max_listed_versions)
+        with_spared = [mesh for mesh in meshes if mesh.spared()]  # Such teammates advertise no zips.
+        available = set(listed)
         if kind is not listed_kind(path):
             keys = [FileKey(module, kind) for module in listed]
-            listed = list({key.module for mesh in meshes for key in await mesh.lookups.locate_all(keys)})
-        proven: list[str] = []
+            available = {key.module for mesh in meshes for key in await mesh.lookups.locate_all(keys)}
+        proven: dict[ModuleVersion, str] = {}
 
         async def prove(module: ModuleVersion) -> None:
             with suppress(SourceError, SumdbError, StoreError):
                 proof = await self._prover.start(module).wait()
                 if proof.zip_h1 is not None and proof.mod_h1 is not None:
-                    proven.append(module.version)
+                    proven[module] = proof.zip_h1 if kind is FileKind.ZIP else proof.mod_h1
 
         with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
-                for module in listed:
+                for module in listed if with_spared else available:
                     nursery.start_soon(prove, module)
-        return proven
+        for mesh in with_spared:
+            hashes = {FileKey(module, kind): h1 for module, h1 in proven.items() if module not in available}
+            available.update(key.module for key in await mesh.by_hash.locate(requests_for(hashes), mesh.spared()))
+        return [module.version for module in proven if module in available]
 
     async def _ingest_metadata(self, mesh: Mesh, key: FileKey, node: str, body: MetadataBody) -> FetchResult | None:
         try:
