@@ -17,7 +17,7 @@ class Code(StrEnum):
     """The kinds of problem on which a decision depends. The values appear in JSON, so they must not change."""
 
     TURNED_OFF = "turned-off"  # The user has turned a feature off.
-    LAST_RESORT = "last_resort"  # Uploads are suspended, except to teammates that have no other source.
+    LAST_RESORT = "last-resort"  # Uploads are suspended, except to teammates that have no other source.
     METERED = "metered"  # Uploads are suspended on a metered connection.
     NO_SPACE = "no-space"  # The disk or the cache has no room for more files.
     OTHER_SECRET = "other-secret"  # noqa: S105 (The node at an address does not have this swarm's secret.)

@@ -400,8 +400,8 @@ class Config:
             "--upload-limit", "RATE", "Limit uploads to peers, per second: 50Mbit, 6MB, 'auto' or 'off'.", "auto"
         ),
         unset="`auto`: unlimited on a wired connection, 50 Mbit/s on Wi-Fi, and 10 Mbit/s to teammates over a VPN "
-        "whose address is not in `peer_listen`; no uploads on a battery below 50%, on a metered connection, or to "
-        "the public swarm over such a VPN",
+        "whose address is not in `peer_listen`; no uploads on a metered connection or to the public swarm over "
+        "such a VPN; on a battery below 50%, only to teammates that have no other source",
         meaning="This is the maximum rate of uploads to peers, per second. The lowest allowed value is 64 kB, and "
         "`off` removes the limit. Write bits as `50Mbit`, `50Mb` or `50Mbps` and bytes as `6MB` (the ambiguous `6mb` "
         "is read as bytes, with a warning). With an explicit rate, the node also uploads on a low battery, on a "

@@ -78,7 +78,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, replication, bucket, reader)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
-    watch_builds(replication, context, fetch, api.build_watcher)
+    watch_builds(replication, context, api.build_watcher)
     # A cycle: the servers answer with the status report, which describes them.
     control.commands.https_report = partial(_https_report, api)
     control.status.docker = api.server.docker

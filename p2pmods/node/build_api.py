@@ -98,7 +98,9 @@ def build_api(
         build_watcher=build_watcher,
         dashboard_keys=DashboardKeys(time.monotonic, context.limits.api),
         share=sharing.share,
-        bulk_fetch=partial(BulkFetch, module_proxy, core.privacy, fetch.prefetcher, context.background),
+        bulk_fetch=partial(
+            BulkFetch, module_proxy, core.privacy, core.foreground, fetch.prefetcher, context.background
+        ),
     )
     control_api = ControlApi(services, probes, context.control_token)
     build_app = _app_builder(context, core, upstream, sumdb, ingest, fetch, control, module_proxy, control_api)
@@ -220,6 +222,7 @@ def _app_builder(
             listener=listener,
             needs_credential=not is_main or config.api_token is not None or not config.listen.is_loopback,
             privacy=privacy,
+            foreground=core.foreground,
         )
 
     return build

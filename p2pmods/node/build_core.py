@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.builds.projects.sessions import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.network_policy import NetworkPolicy
@@ -73,6 +74,7 @@ class CoreParts:
     burst: BurstDetector
     deferred_writes: DeferredWrites
     network: NetworkPolicy
+    foreground: Foreground
     swarms: Swarms  # has no meshes until `build_sharing` has run
 
 
@@ -114,5 +116,6 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
         burst=burst,
         deferred_writes=DeferredWrites(context.background, lambda: burst.background_delay(now=trio.current_time())),
         network=network,
+        foreground=Foreground(context.limits.projects.quiet_duration, context.limits.projects.max_yield_duration),
         swarms=Swarms(config, privacy, rules, network, context.background, context.limits.mesh),
     )

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
-import trio
-
 from p2pmods.config.values import Replicate
 from p2pmods.mesh.team.roster import has_catalogs
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
@@ -77,9 +75,8 @@ def build_replication(
     from p2pmods.builds.replication.seed_queue import SeedQueue
 
     swarms, limits = core.swarms, context.limits.mesh.seeds
-    gate = parts.gate = CopyGate(core.network, swarms.meshes, config.data, limits)
-    if keeps_own:
-        _add_keeper(parts, gate, context, core, upstream, fetch)
+    gate = parts.gate = CopyGate(core.network, core.foreground, swarms.meshes, config.data, limits)
+    copier = None
     if fetch.peers is not None:
         copier = Copier(
             context.store,
@@ -88,6 +85,7 @@ def build_replication(
             ingest.ingester,
             sumdb.client,
             ingest.stream_prover,
+            foreground=core.foreground,
             disk_limiter=ingest.disk_limiter,
             peer_sumdb=sumdb.for_peers,
             meshes=swarms.meshes,
@@ -98,12 +96,15 @@ def build_replication(
             parts.services.append(parts.seed_queue.serve)
         if joins_teams:
             _add_replicator(parts, gate, copier, context, core, sumdb, fetch)
+    if keeps_own:
+        _add_keeper(parts, gate, copier, context, core, upstream, fetch)
     return parts
 
 
 def _add_keeper(
     parts: ReplicationParts,
     gate: CopyGate,
+    copier: Copier | None,
     context: NodeContext,
     core: CoreParts,
     upstream: UpstreamParts,
@@ -111,33 +112,29 @@ def _add_keeper(
 ) -> None:
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.keeper import Keeper
+    from p2pmods.builds.replication.teammates import Teammates
 
     def budget(demand: Demand) -> float:
         for_others = {} if parts.replicator is None else parts.replicator.plan.for_others
         return _disk_budget(context) - sum(size for level, size in for_others.items() if level > demand)
-
-    def sources() -> frozenset[str]:
-        teams = [mesh for mesh in core.swarms.meshes() if not mesh.policy.is_public]
-        teammates = (node for mesh in teams for node in mesh.lookups.online)
-        return frozenset([*teammates, *([] if upstream.client.state.is_down else ["upstream"])])
 
     limits, reports = context.limits.projects, fetch.project_reports
     keeper = parts.keeper = Keeper(
         fetch.projects,
         reports.inventory,
         fetch.fetcher,
-        fetch.prefetcher,
-        None if fetch.peers is None else fetch.peers.private_modules,
+        copier,
         gate,
         extras=Extras(fetch.projects, fetch.used_files, core.privacy),
         budget=budget,
         privacy=core.privacy,
-        sources=sources,
+        teammates=Teammates(core.swarms.meshes, lambda: parts.replicator and parts.replicator.catalog_cursors()),
+        is_online=lambda: not upstream.client.state.is_down,
         limits=limits,
     )
     reports.replication = partial(_report, parts, keeper, context, core)
     fetch.projects.is_followed = True
-    parts.tasks |= {"following projects": reports.follower.run}
+    parts.tasks |= {"following projects": partial(reports.follower.run, core.foreground)}
     parts.tasks |= {"keeping projects": keeper.run}
 
 
@@ -183,7 +180,8 @@ def _add_replicator(
     reports.team_use = replicator.team_use
     reports.announced = replicator.announced
     parts.services.append(exchange.serve)
-    parts.tasks |= {"the exchange of projects": exchange.run, "recording used modules": fetch.used_files.run}
+    parts.tasks |= {"the exchange of projects": partial(exchange.run, core.foreground)}
+    parts.tasks |= {"recording used modules": partial(fetch.used_files.run, core.foreground)}
     parts.tasks |= {"announcing projects": replicator.announce, "copying projects": replicator.copy}
 
 
@@ -222,12 +220,9 @@ def _demand(projects: Projects, parts: ReplicationParts) -> Mapping[str, Demand]
     return {**rest, **({} if parts.replicator is None else parts.replicator.plan.demand), **own}
 
 
-def watch_builds(parts: ReplicationParts, context: NodeContext, fetch: FetchParts, watcher: BuildWatcher) -> None:
+def watch_builds(parts: ReplicationParts, context: NodeContext, watcher: BuildWatcher) -> None:
     """Learn of projects from running builds, and make background downloads yield to those builds."""
     if parts.keeper is not None:
         watcher.project_limits = context.limits.projects
     if parts.gate is not None:
-        quiet = context.limits.projects.quiet_duration
-        parts.gate.is_building = lambda: (
-            watcher.is_compiling or trio.current_time() < fetch.prefetcher.requested_at + quiet
-        )
+        parts.gate.is_compiling = lambda: watcher.is_compiling

@@ -5,6 +5,7 @@ Start with `supervision.py`, whose error boundaries and task groups keep one fai
 - `race.py` runs staggered (hedged) attempts, and `singleflight.py` merges identical requests.
 - `request_context.py` carries the options of a request into its tasks, and `waiting_clients.py` tracks whether a
   client is blocked on a piece of work.
+- `foreground.py` makes background work yield to the requests of all clients.
 - `lag_timeout.py` provides timeouts that tolerate event loop lag, `backoff.py` computes retry delays, and
   `deadlines.py` converts deadlines into sleep durations.
 - `deferred_writes.py` postpones small disk writes.

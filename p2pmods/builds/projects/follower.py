@@ -31,8 +31,9 @@ from p2pmods.builds.projects.working_tree import read_working_tree
 from p2pmods.go.gocmd.build_mode import BuildMode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.errors import UserError
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
@@ -85,15 +86,16 @@ class Follower:
         self._lock = threading.Lock()
         self._is_reading_repositories = False
 
-    async def run(self) -> None:
+    async def run(self, foreground: Foreground) -> None:
         """Follow the projects until canceled. A slow `git` command does not delay the working trees."""
         await trio.to_thread.run_sync(self._projects.all)  # This reads the list, so that later calls do not block.
         async with open_tasks() as tasks:
             while True:
                 await trio.sleep_until(next_tick(self._limits.follow_interval))
+                await foreground.wait_idle()
                 await trio.to_thread.run_sync(self.check_trees)
                 if not self._is_reading_repositories:
-                    tasks.start_soon(self._read_repositories)
+                    tasks.start_soon(self._read_repositories, foreground.wait_idle)
 
     async def check(self) -> None:
         """Read the working trees and the repositories that are new or have changed."""
@@ -153,7 +155,7 @@ class Follower:
         location = locate(root, tree.builds).including(*(item for item in trees.values() if item.repository))
         return Checkout(root, modules, location, names, tree.is_vendored, environ, lambda: tree.go or installed())
 
-    async def _read_repositories(self) -> None:
+    async def _read_repositories(self, wait_turn: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
         self._is_reading_repositories = True
         try:
             for project in self._projects.all():
@@ -167,5 +169,6 @@ class Follower:
                     if problems:
                         log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
                         watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)
+                    await wait_turn()
         finally:
             self._is_reading_repositories = False

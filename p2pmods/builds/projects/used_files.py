@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.sessions import Session
@@ -125,11 +126,12 @@ class UsedFiles:
         allowed = {caller for caller in callers if not exclusions.may_cover(caller.location)}
         return {use: day for use, day in days.items() if day >= oldest and use[0] in allowed}
 
-    async def run(self) -> None:
+    async def run(self, foreground: Foreground) -> None:
         """Save what is recorded, until canceled."""
         self._seen = {project.directory: project for project in await trio.to_thread.run_sync(self._projects.all)}
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
+            await foreground.wait_idle()
             await self.update()
 
     async def update(self) -> None:

@@ -8,5 +8,5 @@ projects and copies the teammates' ones:
 - `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
 
 `extras.py` lists the files that are kept besides those of projects, and `private_copies.py` evicts private ones.
-`gate.py` decides when any of this may run.
+`gate.py` decides when any of this may run, and `teammates.py` when a missing file is worth another attempt.
 """

@@ -1,4 +1,4 @@
-"""Copies files from peers for other machines' sake.
+"""Copies files from peers before any command requests them. A transfer stops while a command waits.
 
 A copy is verified like any other file from a peer. It never comes from an upstream, so the only upstream requests
 that a peer can cause are checksum lookups.
@@ -30,6 +30,7 @@ from p2pmods.proxy.ingest.spool import Spool
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.limits import SeedLimits
@@ -63,12 +64,14 @@ class Copier:
         sumdb: SumdbClient,
         stream_prover: StreamProver,
         *,
+        foreground: Foreground,
         disk_limiter: DiskLimiter,
         peer_sumdb: PeerSumdbClient | None,
         meshes: Callable[[], Sequence[Mesh]],
         limits: SeedLimits,
     ) -> None:
         self.zips_copied = 0
+        self._foreground = foreground
         self._store = store
         self._fetcher = fetcher
         self._private_modules = private_modules
@@ -106,6 +109,23 @@ class Copier:
         """Copy the announced files of one module version from the team of `mesh`."""
         await self._attempt(needs[0].key.module, partial(self._copy_needs, mesh, needs))
 
+    async def copy_own_private(self, key: FileKey, h1: str) -> bool:
+        """Store a file of this machine's projects under its hash, if a team shares it. Return whether it arrived."""
+        mesh = self._private_modules.mesh_for(key.module.path)
+        return mesh is not None and await self._private_modules.copy(mesh, key, h1, self._foreground)
+
+    async def copy_own_zip(self, key: FileKey) -> None:
+        """Copy a public zip of this machine's projects, if a peer on the LAN has it."""
+        for mesh in directories(self._meshes(), key.module.path):
+            usable = (holder for holder in await mesh.lookups.locate(key) if self._is_usable_provider(mesh, holder))
+            if nearby := [holder for holder in usable if not mesh.policy.is_over_vpn(holder.node)]:
+                with (
+                    suppress(PeerError, SourceError, SumdbError, StoreError),
+                    trio.move_on_after(self._limits.copy_timeout),
+                ):
+                    await self._copy_zip(mesh, key, nearby, math.inf)
+                    return
+
     async def _attempt(self, module: ModuleVersion, copy: Callable[[], Awaitable[None]]) -> bool:
         with error_boundary("replication", module=str(module)), unattended():
             try:
@@ -140,7 +160,7 @@ class Copier:
             return
         if not await trio.to_thread.run_sync(pinned.has_room_for_copy, max_size):
             raise StoreError("there is no room for more copies of private modules")
-        if await self._private_modules.copy(mesh, key, need.h1, max_size):
+        if await self._private_modules.copy(mesh, key, need.h1, self._foreground, max_size):
             pinned.mark_expendable(key, need.h1)
 
     async def _copy_from_any_swarm(self, copy: QueuedVersion) -> None:
@@ -225,8 +245,16 @@ class Copier:
         await self._look_up(key.module)
         with self._stream_prover.gate_for_peers(mesh, key) as gate:
             buffer = PieceBuffer(Spool(self._store.temp), gate)
+
+            async def receive() -> list[str]:
+                if self._is_cached(mesh, key):  # A command that interrupted the transfer has downloaded it.
+                    return []
+                return await mesh.receiver.from_holders(key, holders, buffer, None)
+
             try:
-                providers = await mesh.receiver.from_holders(key, holders, buffer, None)
+                if not (providers := await self._foreground.run_yielding(receive)):
+                    buffer.discard()
+                    return
                 if buffer.storage.size > max_size:
                     raise PeerError(providers[0], "the zip is larger than announced")
                 content, at = buffer.storage.content(), time.time()

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
@@ -78,14 +79,15 @@ class CatalogExchange:
     def _holders(self, name: str, module: ModuleVersion) -> Iterable[str]:
         return () if (team := self.teams.get(name)) is None else team.catalogs.holders(module)
 
-    async def run(self) -> None:
+    async def run(self, foreground: Foreground) -> None:
         """Exchange and save the catalogs until canceled."""
         while True:
             await self._load_teams()
             for team in list(self.teams.values()):
                 team.catalogs.expire(team.mesh.policy.is_member, now=time.time())
                 if team.mesh.policy.is_serving:
-                    await self._read_logs(team)
+                    if not foreground.has_priority:  # Notices still go out, because one may withdraw a project.
+                        await self._read_logs(team)
                     await self._notify_neighbors(team)
                 await self._save(team)
             await trio.sleep_until(next_tick(self._limits.poll_interval))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -15,24 +15,29 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.limits import SeedLimits
 
+BUSY_START_INTERVAL: Final = 0.5  # seconds between the starts of downloads on a node that is always busy
+
 
 class CopyGate:
-    """Background downloads stop for the reasons that stop uploads, and for lack of space. They yield to builds.
+    """Holds back background downloads while the network policy forbids them, and while commands are running.
 
-    The owner sets `is_building`.
+    The owner sets `is_compiling`.
     """
 
     def __init__(
         self,
         network: NetworkPolicy,
+        foreground: Foreground,
         meshes: Callable[[], Sequence[Mesh]],
         data: Path,
         limits: SeedLimits,
     ) -> None:
-        self.is_building: Callable[[], bool] = lambda: False
+        self.is_compiling: Callable[[], bool] = lambda: False
+        self._foreground = foreground
         self._network = network
         self._meshes = meshes
         self._data = data
@@ -53,8 +58,9 @@ class CopyGate:
         """Wait a limited time while a build is running or, for a copy `for_others`, while many peers are served."""
         await self._network.wait_known()
         with trio.move_on_after(self._limits.max_busy_delay):
-            while self.is_building() or (for_others and self._uploads_in_flight() >= self._limits.busy_uploads):  # noqa: ASYNC110 - no event to wait for
+            while self.is_compiling() or (for_others and self._uploads_in_flight() >= self._limits.busy_uploads):  # noqa: ASYNC110 - no event to wait for
                 await trio.sleep(self._limits.max_busy_delay / 40)
+        await self._foreground.wait_idle()
 
     async def wait_turn(self, *, for_others: bool) -> Problem | None:
         """Wait until one more download may start, and return `problem`.
@@ -63,6 +69,8 @@ class CopyGate:
         """
         async with self._turn:
             await self.wait_idle(for_others=for_others)
+            if self._foreground.is_busy:
+                await trio.sleep(BUSY_START_INTERVAL)
         return self.problem(for_others=for_others)
 
     def _uploads_in_flight(self) -> int:

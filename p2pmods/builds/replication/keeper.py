@@ -4,7 +4,8 @@ A file in Go's module cache is linked into the store, so that it survives `go cl
 teammates, the bucket or a proxy. Nobody is at the terminal, so version control and credential commands never run.
 
 The files in `extras.py` come last, and only as far as there is room. Anyone who can push a branch decides what a
-repository needs, so there is also a daily limit on their downloads.
+repository needs, so there is also a daily limit on their downloads. Often nobody has built the private versions
+on a bot's branches, so the team is asked for those only when a catalog lists them.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ import math
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
 from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.request_context import unattended
+from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.replication.extras import is_hidden
@@ -36,13 +37,13 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.inventory import Inventory, KeptFile
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.gate import CopyGate
+    from p2pmods.builds.replication.teammates import Teammates
     from p2pmods.config.privacy import Privacy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.fetcher import Fetcher
-    from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
-    from p2pmods.proxy.fetch.prefetch import Prefetcher
 
 _DAY: Final = 86400  # seconds
 _REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
@@ -63,12 +64,13 @@ class _Attempts:
     count: int = 0
     next_at: float = -math.inf
     is_temporary: bool = False
+    is_unlisted: bool = False  # the team was not asked, because no catalog lists it
 
 
 class Keeper:
     """A background task that fetches the missing files of the known projects.
 
-    `sources` returns a name for each source that is reachable now. `budget` returns the bytes that this machine's
+    `is_online` returns whether the upstream seems to be reachable. `budget` returns the bytes that this machine's
     own files may take, down to a given demand. `problem` says why files of the projects are left missing.
     """
 
@@ -77,27 +79,28 @@ class Keeper:
         projects: Projects,
         inventory: Inventory,
         fetcher: Fetcher,
-        prefetcher: Prefetcher,
-        private_modules: PrivateModuleFetcher | None,
+        copier: Copier | None,
         gate: CopyGate,
         *,
         extras: Extras,
         budget: Callable[[Demand], float],
         privacy: Privacy,
-        sources: Callable[[], frozenset[str]],
+        teammates: Teammates,
+        is_online: Callable[[], bool],
         limits: ProjectLimits,
     ) -> None:
         self.problem: Problem | None = None
         self._projects = projects
         self._inventory = inventory
         self._fetcher = fetcher
-        self._prefetcher = prefetcher
-        self._private_modules = private_modules
+        self._copier = copier
         self._gate = gate
         self._extras = extras
         self._budget = budget
         self._privacy = privacy
-        self._sources = sources
+        self._teammates = teammates
+        self._is_online = is_online
+        self._was_online = True
         self._limits = limits
         self._attempts: dict[FileKey, _Attempts] = {}
         self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
@@ -106,7 +109,6 @@ class Keeper:
         """Fetch missing files until canceled."""
         state: object = None
         missing: dict[FileKey, _Missing] = {}
-        sources = frozenset[str]()
         next_at = -math.inf
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
@@ -121,11 +123,7 @@ class Keeper:
                     key: tried for key, tried in self._attempts.items() if missing.get(key) == before[key]
                 }
                 next_at = -math.inf
-            known = sources
-            if missing:
-                sources = self._sources()
-            if not sources <= known:
-                self._attempts = {key: tried for key, tried in self._attempts.items() if not tried.is_temporary}
+            if missing and await self._review_attempts(missing):
                 next_at = -math.inf
             if (now := trio.current_time()) < next_at:  # A mirror may lack hundreds of files for good.
                 continue
@@ -135,10 +133,38 @@ class Keeper:
             problem = self._gate.problem(for_others=False) if due else None
             self.problem = problem if any(missing[key].demand is Demand.OWN for key in due) else None
             if due and problem is None:
-                fetch = partial(self._fetch_in_turn, missing, self._wishes())
-                await self._prefetcher.fetch_all(due, fetch, max_in_flight=self._limits.max_own_in_flight)
+                await self._fetch_all(missing, iter(due))
                 if self._is_limited():
                     state = None
+
+    async def _review_attempts(self, missing: dict[FileKey, _Missing]) -> bool:
+        """Forget the attempts at files for which a source has appeared, and return whether there were any."""
+        was_online, self._was_online = self._was_online, self._is_online()
+        has_recovered = self._was_online and not was_online
+        has_news = self._teammates.has_news() and self._gate.problem(for_others=False) is None
+        if not has_recovered and not has_news:
+            return False
+        temporary = {key: tried for key, tried in self._attempts.items() if tried.is_temporary}
+        found = {key for key in temporary if has_recovered and self._privacy.may_ask_proxy(key.module.path)}
+        if has_news:
+            await self._gate.wait_idle()
+            failed = {key: missing[key].h1 for key, tried in temporary.items() if not tried.is_unlisted}
+            unlisted = [key for key, tried in self._attempts.items() if tried.is_unlisted]
+            found |= await self._teammates.find_new(failed, unlisted)
+        self._attempts = {key: tried for key, tried in self._attempts.items() if key not in found}
+        return bool(found)
+
+    async def _fetch_all(self, missing: dict[FileKey, _Missing], due: Iterator[FileKey]) -> None:
+        wishes = self._wishes()
+
+        async def work() -> None:
+            with suppress(StoreError):  # The disk check reports it.
+                for key in due:
+                    await self._fetch_in_turn(missing, wishes, key)
+
+        async with open_tasks() as tasks:
+            for _ in range(self._limits.max_own_in_flight):
+                tasks.start_soon(work)
 
     def _wishes(self) -> object:
         return self._projects.version, self._extras.used_files.version
@@ -209,10 +235,11 @@ class Keeper:
         if problem is not None or not is_wanted():
             return
         is_temporary = True
+        is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
             with unattended():
-                size = await self._fetch(key, missing[key].h1)
+                size = await self._fetch(key, missing[key].h1, may_copy=not is_unlisted)
             if demand in self._allowance:
                 self._allowance[demand] -= size
             is_temporary = key.kind is not FileKind.INFO  # If no source has one, it is synthesized and not stored.
@@ -225,16 +252,19 @@ class Keeper:
             longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
             is_urgent = is_temporary or missing[key].is_required  # A mirror often has only what builds have read.
             delay = Backoff(4 * self._limits.poll_interval, longest).delay(count) if is_urgent else longest
-            self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary)
+            self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
 
-    async def _fetch(self, key: FileKey, h1: str) -> int:
-        """Fetch a file, and return its size."""
-        private = self._private_modules
-        if h1 and private is not None and not self._fetcher.local_files.is_held(key):
-            # An ordinary fetch would make the teammate's manifest the first one that this node has accepted.
-            mesh = private.mesh_for(key.module.path)
-            if mesh is not None and await private.copy(mesh, key, h1):
+    async def _fetch(self, key: FileKey, h1: str, *, may_copy: bool) -> int:
+        """Fetch a file, and return its size.
+
+        A copy from peers comes first. An ordinary fetch cannot be interrupted for a command, and would make a
+        teammate's manifest the first one that this node has accepted.
+        """
+        if may_copy and self._copier is not None and not self._fetcher.local_files.is_held(key):
+            if h1 and await self._copier.copy_own_private(key, h1):
                 return self._inventory.pinned_size(key, h1) or 0
+            if key.kind is FileKind.ZIP:
+                await self._copier.copy_own_zip(key)
         return (await self._fetcher.get(key, h1=h1 or None)).size
 
 

@@ -193,6 +193,10 @@ class Replicator:
                 return
             await self._copier.copy_needs(team.mesh, needs)
 
+    def catalog_cursors(self) -> object:
+        """Return a value that changes whenever a catalog does."""
+        return [team.catalogs.cursor for team in self._exchange.teams.values()]
+
     def announced(self, name: str) -> dict[str, set[Need]]:
         """Return the files that the projects of each member of the team `name` need. Blocks."""
         if (team := self._exchange.teams.get(name)) is None:

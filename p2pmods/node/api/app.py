@@ -31,6 +31,7 @@ from p2pmods.node.api.routes import (
 )
 
 if TYPE_CHECKING:
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.httpd.message import Headers, Request
     from p2pmods.base.httpd.parser import Refusal
     from p2pmods.base.httpd.socket_table import SocketEndpoints
@@ -85,6 +86,7 @@ class App:
         listener: Listener,
         needs_credential: bool,
         privacy: Privacy,
+        foreground: Foreground,
     ) -> None:
         self._sessions = sessions
         self._go_sessions = go_sessions
@@ -100,6 +102,7 @@ class App:
         self._is_main = listener is Listener.HTTP
         self._default_access = None if needs_credential else Access()
         self._privacy = privacy
+        self._foreground = foreground
 
     def admit(self, headers: Headers) -> Response | None:
         """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
@@ -176,6 +179,7 @@ class App:
         cached_only = cached_only or request.headers.get("disable-module-fetch", "").lower() == "true"
         access = await self._go_sessions.identify(request, access, lambda: self._module_proxy.is_final(route))
         with (
+            self._foreground,
             access.waiting(),
             access.pending_request(describe_route(route)),
         ):

@@ -15,6 +15,7 @@ from p2pmods.node.api.routes import FileRoute
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.builds.projects.sessions import Access
     from p2pmods.config.privacy import Privacy
@@ -36,6 +37,7 @@ class BulkFetch:
         self,
         module_proxy: ModuleProxyApi,
         privacy: Privacy,
+        foreground: Foreground,
         prefetcher: Prefetcher,
         nursery: Tasks,
         access: Access,
@@ -44,6 +46,7 @@ class BulkFetch:
     ) -> None:
         self._module_proxy = module_proxy
         self._privacy = privacy
+        self._foreground = foreground
         self._access = access
         self._scope = trio.CancelScope()
         self._send_channel, self._receive_channel = trio.open_memory_channel[bytes](math.inf)
@@ -68,6 +71,7 @@ class BulkFetch:
         with (
             self._scope,
             self._send_channel,
+            self._foreground,
             access.waiting(),
         ):
             await prefetcher.fetch_all(files, self._fetch)

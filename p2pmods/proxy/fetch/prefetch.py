@@ -77,7 +77,6 @@ class Prefetcher:
         privacy: Privacy,
         may_fetch: Callable[[], Awaitable[bool]],
     ) -> None:
-        self.requested_at = -math.inf  # when a client last requested a file, on trio's clock
         self._fetcher = fetcher
         self._version_lists = version_lists
         self._local_files = fetcher.local_files
@@ -103,7 +102,6 @@ class Prefetcher:
 
     async def get(self, plan: PrefetchPlan, key: FileKey) -> FetchResult:
         """Return a file that the command is requesting now, like `Fetcher.get`. Its first miss starts prefetching."""
-        self.requested_at = trio.current_time()
         if not is_toolchain(key.module.path):
             plan.record_request(key)
             with suppress(StoreError):
@@ -148,7 +146,7 @@ class Prefetcher:
         self._resume(plan)
         return listing
 
-    async def fetch_all(self, keys: Collection[FileKey], fetch: Fetch, *, max_in_flight: int = MAX_IN_FLIGHT) -> None:
+    async def fetch_all(self, keys: Collection[FileKey], fetch: Fetch) -> None:
         """Call `fetch` for each of `keys`, many at a time, and wait for all of them."""
         queue = iter(dict.fromkeys(keys))
 
@@ -159,7 +157,7 @@ class Prefetcher:
                         await fetch(key)
 
         async with open_tasks() as tasks:
-            for _ in range(max_in_flight):
+            for _ in range(MAX_IN_FLIGHT):
                 tasks.start_soon(work)
 
     def fetch_in_background(self, key: FileKey) -> None:

@@ -78,7 +78,7 @@ async def test_copies_wait_for_the_charger_but_the_teammate_counts_as_online(wor
     assert "no other source (the battery is at 45%)" in uploads_text((await ann.status())["mesh"])
     await set_conditions(ann.node.mesh.policy.network)
     await wait_private_copy(bob)
-    await wait_copies(bob, 2)
+    await wait_copies(ann, 2)
     await bob.control("POST", "pause", {"paused": True})
     await set_conditions(bob.node.mesh.policy.network, charge=45)
     await wait_copies(ann, 2, online=1)

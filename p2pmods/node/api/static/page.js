@@ -129,7 +129,7 @@ function drawState() {
   const notes = [isUntried ? "upstream not contacted yet" : labels[upstream.state]];
   if (mesh.state === "off") notes.push(`peer sharing off: ${mesh.cause}`);
   else if (mesh.state === "paused") notes.push("uploads paused");
-  else if (mesh.code === "last_resort") notes.push(`uploads only as a last resort: ${mesh.reluctance}`);
+  else if (mesh.code === "last-resort") notes.push(`uploads only as a last resort: ${mesh.reluctance}`);
   else if (mesh.reluctance) notes.push(`uploads suspended: ${mesh.reluctance}`);
   if (status.health.captive) notes.push("captive portal detected");
   if (status.trouble) notes.push(status.trouble);
@@ -443,7 +443,7 @@ function whyNotSupplying({ is_self, is_online, has_left, last_seen, not_uploadin
   if (has_left) return "has left";
   if (!is_online) return last_seen && !is_self ? `offline for ${duration(Date.now() / 1000 - last_seen)}` : "offline";
   if (!is_self) return not_uploading ?? null;
-  if (live.mesh.code === "last_resort") return null;
+  if (live.mesh.code === "last-resort") return null;
   return live.mesh.state === "paused" ? "paused" : (live.mesh.reluctance ?? null);
 }
 

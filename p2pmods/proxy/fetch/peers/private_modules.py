@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -24,6 +25,7 @@ from p2pmods.store.trust.evidence import Source, SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
@@ -72,7 +74,9 @@ class PrivateModuleFetcher:
             asked.append(other)
         return found
 
-    async def copy(self, mesh: Mesh, key: FileKey, h1: str, max_size: float = math.inf) -> bool:
+    async def copy(
+        self, mesh: Mesh, key: FileKey, h1: str, foreground: Foreground, max_size: float = math.inf
+    ) -> bool:
         """Store a file that no build has requested under its hash, with its manifest. Return whether it arrived."""
 
         async def accept(spool: Spool, source: Source) -> FetchResult:
@@ -80,7 +84,8 @@ class PrivateModuleFetcher:
                 raise Unavailable(source.id, "the file is larger than announced")
             return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
 
-        if is_found := await receive_by_hash(self._ingester, mesh, key, h1, accept) is not None:
+        receive = partial(receive_by_hash, self._ingester, mesh, key, h1, accept)
+        if is_found := await foreground.run_yielding(receive) is not None:
             await self._manifests.keep_for_copy(mesh, key, h1)
         return is_found
 

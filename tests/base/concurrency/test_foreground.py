@@ -1,0 +1,62 @@
+"""Background work keeps out of the way of commands, but always finishes."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+import trio
+
+from p2pmods.base.concurrency.foreground import POLL_INTERVAL, Foreground
+from p2pmods.base.errors import PeerError
+
+QUIET, MAX_DELAY, DURATION = 2, 30, 5
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_transfer_runs_only_between_commands_until_it_is_overdue(autojump_clock, seed):
+    entropy = random.Random(seed)
+    foreground = Foreground(QUIET, MAX_DELAY)
+    requests, runs = [], []
+
+    async def record(periods, seconds):
+        start = trio.current_time()
+        try:
+            await trio.sleep(seconds)
+        finally:
+            periods.append((start, trio.current_time()))
+        return "done"
+
+    async def client():
+        while True:
+            with foreground:
+                await record(requests, entropy.uniform(0.2, 3))
+            await trio.sleep(entropy.uniform(0, 2 * seed))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(client)
+        nursery.start_soon(client)
+        await trio.sleep(0.1)
+        with trio.fail_after(MAX_DELAY + DURATION + 1):
+            assert await foreground.run_yielding(lambda: record(runs, DURATION)) == "done"
+        nursery.cancel_scope.cancel()
+    for start, end in runs:
+        for first, last in requests:
+            assert start >= MAX_DELAY or not first <= start < last + QUIET
+            assert min(end, last, MAX_DELAY) - max(start, first) <= POLL_INTERVAL
+
+
+async def test_node_that_is_always_busy_delays_its_work_only_once(autojump_clock):
+    foreground = Foreground(QUIET, MAX_DELAY)
+    with foreground:
+        for _ in range(3):
+            await foreground.wait_idle()
+    assert trio.current_time() == pytest.approx(MAX_DELAY, abs=2 * POLL_INTERVAL)
+
+
+async def test_error_of_a_transfer_is_raised_unwrapped():
+    async def fail():
+        raise PeerError("", "gone")
+
+    with pytest.raises(PeerError):
+        await Foreground(QUIET, MAX_DELAY).run_yielding(fail)
