@@ -98,9 +98,7 @@ def build_api(
         build_watcher=build_watcher,
         dashboard_keys=DashboardKeys(time.monotonic, context.limits.api),
         share=sharing.share,
-        bulk_fetch=partial(
-            BulkFetch, module_proxy, core.privacy, core.foreground, fetch.prefetcher, context.background
-        ),
+        bulk_fetch=partial(BulkFetch, module_proxy, core.privacy, core.foreground, context.background),
     )
     control_api = ControlApi(services, probes, context.control_token)
     build_app = _app_builder(context, core, upstream, sumdb, ingest, fetch, control, module_proxy, control_api)

@@ -80,7 +80,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
-    from p2pmods.go.gocmd.project import GoFiles
+    from p2pmods.go.gocmd.project import GoFiles, Project
     from p2pmods.go.gomod.module import FileKey
 
 # The largest go.mod to read, in bytes (about 15,000 requirements). Parsing more would take longer than prefetching
@@ -313,7 +313,8 @@ class GoSessions:
         """Give the session its go.sum, even if that arrives after its first requests, and then plan the prefetch."""
         read = partial(self._project_reader.read, command.directory)
         try:
-            files, pins = await read(partial(_read_go_sum, command)) or (None, None)
+            found = await read(partial(_read_go_sum, command))
+            files, pins = found or (None, None)
             if files is not None and pins is not None:
                 session.pins, session.origin = pins, os.fsencode(files.sums[0]).decode(errors="replace")
                 plan.request_h1 = pins.request_h1
@@ -326,10 +327,16 @@ class GoSessions:
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
         with trio.move_on_after(self._limits.session_poll_interval):
             await plan.head_start_over.wait()
-        required = None
+        project = None
         if files is not None and command.loads_project:
-            required = await read(partial(self._required_files, session, command, program, files))
-        plan.expect(required or [])
+            project = await read(partial(self._load_project, session, command, program, files))
+        if project is not None:
+            if project.files.directory != command.directory:
+                plan.intent = Intent.of(command, is_in_subdirectory=True)
+            plan.replaced = project.replaced
+        elif found is None or files is not None:
+            plan.replaced = None
+        plan.expect([] if project is None else await read(partial(_required_files, project)) or [])
 
     def _read_process(
         self, process: Process, run_session: Session | None
@@ -372,24 +379,23 @@ class GoSessions:
                 )
         return session, command, program, parent_editor(process)
 
-    def _required_files(
+    def _load_project(
         self, session: Session, command: GoCommand, program: Path | None, files: GoFiles
-    ) -> list[FileKey]:
-        """Return the files that the project needs, and add it to the known projects. Blocks.
+    ) -> Project | None:
+        """Read the project, and add it to the known projects. Blocks.
 
-        Return an empty list unless its go.mod files could be read completely, because they may replace modules with
-        private ones.
+        Return None unless its go.mod files could be read completely, because they may replace modules with private
+        ones.
         """
-        required: list[FileKey] = []
-        needs = None
+        complete = needs = None
         with suppress(P2pmodsError, OSError):  # The follower reports a project that is unreadable or too large.
             project = files.read(MAX_GO_MOD_BYTES)
             if project.mods and all(mod.module_path for mod in project.mods):
-                required = project_files(project.sums, project.required)
                 needs = needs_of(project)
+                complete = project
         with suppress(OSError):
             self._use_project(command, program, files, session.private, needs)
-        return required
+        return complete
 
     async def record_build(self, command: GoCommand, program: Path) -> None:
         """Add the project of a command that compiles. With a warm module cache, it never connects to the node."""
@@ -507,6 +513,12 @@ def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
             lines = read_sums(files.sums).hashes.items()
             return files, GoSum({name: h1 for name, h1 in lines if h1.endswith("=")})
     return files, None
+
+
+def _required_files(project: Project) -> list[FileKey]:
+    with suppress(P2pmodsError):
+        return project_files(project.sums, project.required)
+    return []
 
 
 def _read_upgrades(command: GoCommand, files: GoFiles) -> Upgrades | None:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 _LATEST: Final = "latest"
 _WHOLE_PROJECT_COMMANDS: Final = ("mod tidy", "mod vendor", "mod why", "work sync", "work vendor")
-_WHOLE_PROJECT_PATTERNS: Final = frozenset({"all", "work", "...", "./..."})
+_WHOLE_PROJECT_PATTERNS: Final = frozenset({"all", "work", "..."})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,12 +30,13 @@ class Intent:
     targets: tuple[tuple[str, str], ...] = ()  # a module for each of these pairs of import path and query
 
     @classmethod
-    def of(cls, command: GoCommand) -> Intent:
+    def of(cls, command: GoCommand, *, is_in_subdirectory: bool = False) -> Intent:
         name = command.name
         is_get, is_tidy = name == "get", name == "mod tidy"
         lists_modules = name == "list" and "m" in command.flags
         downloads_all = name == "mod download" and command.loads_project
-        names_all = not _WHOLE_PROJECT_PATTERNS.isdisjoint(command.targets)
+        names_tree = "./..." in command.targets and not is_in_subdirectory
+        names_all = names_tree or not _WHOLE_PROJECT_PATTERNS.isdisjoint(command.targets)
         may_have_queries = name in ("install", "run")
         targets = [target for target in command.targets if is_get or (may_have_queries and "@" in target)]
         return cls(

@@ -115,6 +115,12 @@ class Project:
         return [module for mod in self.mods for module in mod.required if module.path not in main_paths]
 
     @property
+    def replaced(self) -> set[str]:
+        """The paths that `go` may not request even if a dependency requires them: main and replaced modules."""
+        main_paths = {mod.module_path for mod in self.mods}
+        return main_paths.union(item.old_path for mod in self.mods for item in mod.replaces)
+
+    @property
     def selected(self) -> list[ModuleVersion]:
         """The modules that a build uses.
 

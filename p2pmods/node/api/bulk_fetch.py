@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Final, Self
 
 import trio
 
-from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
+from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message, open_tasks
 from p2pmods.base.httpd.parser import ServerLimits
 from p2pmods.node.api.routes import FileRoute
+from p2pmods.proxy.fetch.prefetch_plan import MAX_IN_FLIGHT
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Iterator
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.api.module_proxy import ModuleProxyApi
-    from p2pmods.proxy.fetch.prefetch import Prefetcher
 
 MAX_URL_PATH: Final = ServerLimits().max_target_size  # bytes; the HTTP server would reject a longer path
 
@@ -38,7 +38,6 @@ class BulkFetch:
         module_proxy: ModuleProxyApi,
         privacy: Privacy,
         foreground: Foreground,
-        prefetcher: Prefetcher,
         nursery: Tasks,
         access: Access,
         files: Collection[FileKey],
@@ -52,7 +51,7 @@ class BulkFetch:
         self._send_channel, self._receive_channel = trio.open_memory_channel[bytes](math.inf)
         for key in cached:
             self._report(key, None)
-        nursery.start_soon(self._run, prefetcher, files)
+        nursery.start_soon(self._run, files)
 
     def __aiter__(self) -> Self:
         return self
@@ -66,7 +65,7 @@ class BulkFetch:
     async def aclose(self) -> None:
         self._scope.cancel()
 
-    async def _run(self, prefetcher: Prefetcher, files: Collection[FileKey]) -> None:
+    async def _run(self, files: Collection[FileKey]) -> None:
         access = self._access
         with (
             self._scope,
@@ -74,7 +73,14 @@ class BulkFetch:
             self._foreground,
             access.waiting(),
         ):
-            await prefetcher.fetch_all(files, self._fetch)
+            queue = iter(dict.fromkeys(files))
+            async with open_tasks() as tasks:
+                for _ in range(MAX_IN_FLIGHT):
+                    tasks.start_soon(self._work, queue)
+
+    async def _work(self, queue: Iterator[FileKey]) -> None:
+        for key in queue:
+            await self._fetch(key)
 
     async def _fetch(self, key: FileKey) -> None:
         if len(key.url_path) > MAX_URL_PATH:

@@ -13,14 +13,12 @@ from __future__ import annotations
 
 import math
 from contextlib import nullcontext, suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.concurrency.request_context import unattended, version_control
 from p2pmods.base.concurrency.singleflight import SharedWork
-from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, needed_while
 from p2pmods.base.errors import SourceError, StoreError
 from p2pmods.go.gomod.module import FileKey, FileKind
@@ -33,13 +31,14 @@ from p2pmods.proxy.fetch.prefetch_plan import (
     PrefetchPlan,
     Requirements,
     Versions,
+    path_of,
 )
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from p2pmods.config.privacy import Privacy
     from p2pmods.go.gocmd.upgrades import Upgrades
@@ -49,7 +48,6 @@ if TYPE_CHECKING:
     from p2pmods.proxy.ingest.fetch_result import FetchResult
 
     Preparation = Callable[[], Awaitable[None]]
-    Fetch = Callable[[FileKey], Awaitable[None]]
 
 # Seconds for which a command's first missing file downloads alone, so that many handshakes do not delay it.
 HEAD_START: Final = 0.1
@@ -136,29 +134,16 @@ class Prefetcher:
         self._on_miss(plan)
         if not plan.intent.is_repeated:
             self._prepare(plan, path)
-        self._resume(plan)
-        prefetched = plan.lists.pop(path, None)
-        if prefetched is None or (listing := await prefetched.wait()) is None:
-            listing = await self._version_lists.versions(path, upgrades=upgrades)
-            if listing.source is SourceKind.UPSTREAM:
-                plan.record_list(path, listing.body)
+        with plan.answering():
+            self._resume(plan)
+            prefetched = plan.lists.pop(path, None)
+            if prefetched is None or (listing := await prefetched.wait()) is None:
+                listing = await self._version_lists.versions(path, upgrades=upgrades)
+                if listing.source is SourceKind.UPSTREAM:
+                    plan.record_list(path, listing.body)
         plan.head_start_over.set()
         self._resume(plan)
         return listing
-
-    async def fetch_all(self, keys: Collection[FileKey], fetch: Fetch) -> None:
-        """Call `fetch` for each of `keys`, many at a time, and wait for all of them."""
-        queue = iter(dict.fromkeys(keys))
-
-        async def work() -> None:
-            with suppress(StoreError, Unresponsive):
-                for key in queue:
-                    async with self._limiter:
-                        await fetch(key)
-
-        async with open_tasks() as tasks:
-            for _ in range(MAX_IN_FLIGHT):
-                tasks.start_soon(work)
 
     def fetch_in_background(self, key: FileKey) -> None:
         """Download one file after the current burst of requests. This never contacts a Git host."""
@@ -242,8 +227,9 @@ class Prefetcher:
 
     async def _prefetch(self, plan: PrefetchPlan, job: Job) -> None:
         """Raises Unresponsive and StoreError."""
-        path = job.path if isinstance(job, Versions) else job.module.path
-        if plan.is_stopped or job in plan.requested or not self._privacy.may_tell_peers(path) or is_toolchain(path):
+        path = path_of(job)
+        is_allowed = plan.may_name(path) and self._privacy.may_tell_peers(path) and not is_toolchain(path)
+        if plan.is_stopped or job in plan.requested or not is_allowed:
             plan.refund(job)
         elif isinstance(job, Versions):
             await self._prefetch_list(plan, path)
@@ -284,13 +270,15 @@ class Prefetcher:
         try:
             with (
                 version_control(is_allowed=False) if is_guess else nullcontext(),
-                needed_while(partial(plan.is_certain, key)),
+                needed_while(plan.is_certain),
             ):
                 result = await self._fetcher.get(key, h1=h1)
         except FetchFailed as failure:
             if any(isinstance(error, Unresponsive) for error in failure.tried):
                 raise Unresponsive("upstream", "no response yet") from failure
-            if failure.verdict is FailureVerdict.UNAVAILABLE and not plan.is_idle:
+            if is_guess and failure.verdict is FailureVerdict.REFUSED:
+                plan.stop()  # A proxy with an allow list may report every request for a module that is not on it.
+            elif failure.verdict is FailureVerdict.UNAVAILABLE and not plan.is_idle:
                 plan.max_in_flight -= plan.max_in_flight // 2
         else:
             plan.on_fetched(result)

@@ -36,7 +36,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.semver import compare, sort_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
     from p2pmods.base.concurrency.singleflight import SharedWork
     from p2pmods.proxy.fetch.version_lists import VersionResponse
@@ -83,6 +83,10 @@ class Versions:
 Job = FileKey | Requirements | Versions
 
 
+def path_of(job: Job) -> str:
+    return job.path if isinstance(job, Versions) else job.module.path
+
+
 def is_zip(job: Job) -> bool:
     return isinstance(job, FileKey) and job.kind is FileKind.ZIP
 
@@ -127,6 +131,8 @@ class PrefetchPlan:
         self.request_h1 = (pins or GoSum({})).request_h1
         self.on_fetched = on_fetched
         self.intent = intent
+        # The paths that the project gets from elsewhere, which may be private. If that is unknown, any path may be.
+        self.replaced: Container[str] | None = ()
         self.max_in_flight = MAX_IN_FLIGHT
         self.running: set[Job] = set()
         self.round_trip = 0.0  # seconds to the upstream
@@ -139,6 +145,7 @@ class PrefetchPlan:
         self.is_prepared = False  # whether connections have been opened for it
         self.requested: set[Job] = set()
         self.lists: dict[str, SharedWork[VersionResponse | None]] = {}  # prefetched, and not requested yet
+        self._named_paths: set[str] = set()  # those that the command has requested, or that its project downloads
         self._open_requests = 0
         self._answered_at = math.inf  # when the latest request ended
         self._early_zips = 0  # zips that the command's requests for go.mod files have announced
@@ -161,6 +168,7 @@ class PrefetchPlan:
         """Add the files that the command's project needs."""
         for key in keys:
             self._likely[key.kind].add(key)
+            self._named_paths.add(key.module.path)
             if key.kind is FileKind.ZIP:
                 self._select(key.module)
             if self.intent.lists_all and key.kind is FileKind.INFO:
@@ -171,11 +179,12 @@ class PrefetchPlan:
         """Record a request of the command."""
         if job not in self.requested and len(self.requested) < MAX_PLANNED:
             self.requested.add(job)
+            self._named_paths.add(path_of(job))
             self._unprocessed.append(job)
 
     @contextmanager
     def answering(self) -> Iterator[None]:
-        """Record that the command is waiting for a file during this block."""
+        """Record that the command is waiting for a response during this block."""
         self._open_requests += 1
         try:
             yield
@@ -201,7 +210,8 @@ class PrefetchPlan:
                 self._certain.add(FileKey(newest, FileKind.INFO))
                 self._certain.add(FileKey(newest, FileKind.MOD))
                 self._latest.add(newest)
-                self.record_answer("latest", newest)
+                if compatible == versions:  # Otherwise the choice depends on that go.mod.
+                    self.record_answer("latest", newest)
 
     def record_answer(self, query: str, module: ModuleVersion) -> None:
         """Record that `query` names the version `module`, which exists."""
@@ -243,10 +253,13 @@ class PrefetchPlan:
                 self._likely[FileKind.MOD].budget += BUDGET_PER_REQUEST[FileKind.MOD]
                 self._expect_imports(key.module)
 
-    def is_certain(self, key: FileKey) -> bool:
-        """Return whether the command is sure to request this file."""
-        is_sure = self.intent.downloads_all or key.module in self._added
-        return is_sure and not self.is_stopped
+    def is_certain(self) -> bool:
+        """Return whether the command is sure to request the files that are being prefetched."""
+        return self.intent.downloads_all and not self.is_stopped
+
+    def may_name(self, path: str) -> bool:
+        """Return whether the project allows a request for this module path."""
+        return path in self._named_paths or (self.replaced is not None and path not in self.replaced)
 
     def next(self) -> Job | None:
         """Start and return the next job, or return None if there is none or the budget is used up."""

@@ -562,7 +562,9 @@ class Search:
             )
         except SourceError as error:
             self._upstream_error = error
-            if isinstance(error, PolicyRefusal):
+            # Nobody uses a version that is only a guess, so its refusal is no reason for an alarm.
+            is_guess = self._h1 is None and not current_context().may_use_vcs and not has_waiting_client()
+            if isinstance(error, PolicyRefusal) and not is_guess:
                 await sources.block_check.record_refusal(key, error)
             raise
 

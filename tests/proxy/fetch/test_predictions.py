@@ -121,10 +121,29 @@ async def test_wrong_guess_is_canceled_and_can_still_be_requested(world):
         assert (await node.file(UNUSED, "zip")).status_code == 200
 
 
-async def test_guesses_name_no_private_module_and_never_start_version_control(world):
+async def test_refused_guess_raises_no_alarm_until_a_client_requests_it(world):
+    publish(world, ROOT, [publish(world, UNUSED)])
+    guess = f"{UNUSED.path}/@v/v1.0.0.zip"
+    world.upstream.fault(guess, faults.status(403))
+    hold_until_requested(world, f"{ROOT.path}/@v/v1.0.0.zip", guess)
+    async with world.node() as node:
+        await go(node, project(world, []), f"get {ROOT.path}")
+        await node.wait_proven()
+        assert not (await node.status())["alarms"]
+        assert (await node.file(UNUSED, "zip")).status_code == 403
+        assert (await node.status())["alarms"]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_guesses_name_no_private_module_and_never_start_version_control(world, is_replaced):
     secret = ModuleVersion("example.org/secret", "v1.0.0")
     publish(world, ROOT, [secret, UNUSED])
     hold_until_requested(world, f"{ROOT.path}/@v/v1.0.0.zip", f"{UNUSED.path}/@v/v1.0.0.zip")
+    directory = project(world, [])
+    if is_replaced:
+        (directory / "local").mkdir()
+        (directory / "local/go.mod").write_text(f"module {secret.path}\n")
+        (directory / "go.mod").write_text(f"module example.com/main\ngo 1.21\nreplace {secret.path} => ./local\n")
     attempts = []
 
     async def fetch_file(key, _sink):
@@ -133,6 +152,6 @@ async def test_guesses_name_no_private_module_and_never_start_version_control(wo
 
     async with world.node(upstream=f"{world.upstream.url},direct") as node:
         node.node.upstream._vcs.fetch_file = fetch_file
-        await go(node, project(world, []), f"get {ROOT.path}", GOPRIVATE=secret.path)
+        await go(node, directory, f"get {ROOT.path}", GOPRIVATE="" if is_replaced else secret.path)
     assert not attempts
     assert not world.request_count("secret")

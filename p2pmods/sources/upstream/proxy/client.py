@@ -150,7 +150,7 @@ class _Stalled(Exception):
 
 
 class _GaveWay(Exception):
-    """A background download has left the uplink to a command, and will resume on another connection."""
+    """A background download has left the uplink to a command, and will resume or restart on another connection."""
 
 
 class ProxyClient:
@@ -692,10 +692,7 @@ class ProxyClient:
                 if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):
                     self._on_slow_body(request)
                 if priority and priority.record_chunk(len(data), request.host.link) and not connection.can_read_now:
-                    if request.transfer.is_cheap_to_resume:  # If it only stopped reading, megabytes could follow.
-                        raise _GaveWay
-                    await priority.wait()
-                    rate_check, last_chunk_at = MinRateCheck(self.limits, now=trio.current_time()), None
+                    raise _GaveWay  # If it only stopped reading, megabytes could follow.
         finally:
             self._active_bodies -= 1
             request.host.concurrency.bodies -= 1

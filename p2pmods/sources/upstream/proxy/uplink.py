@@ -30,6 +30,7 @@ INITIAL_WINDOW: Final = 14_600  # bytes in the first round trip of a connection 
 LATENESS_MARGIN: Final = 0.1  # seconds, for batched reads and a busy event loop
 # After a late chunk, the uplink counts as full for as long as it needs for this many bytes, which is a few zips.
 FULL_SIZE: Final = 8e6
+MAX_FULL_DURATION: Final = 15.0  # seconds
 COMMAND_PAUSE: Final = 2.0  # seconds without a request after which a command counts as finished
 MAX_DELAY: Final = 300.0  # seconds after which a download no longer gives way, because a server is never idle
 POLL_INTERVAL: Final = 0.1
@@ -84,7 +85,7 @@ class ZipPriority:
         round_trips = 1 + math.log2(1 + self._received / INITIAL_WINDOW)
         self._is_late = now > self._head_at + round_trips * link.round_trip + LATENESS_MARGIN
         if self._is_late:
-            self._uplink.full_until = now + FULL_SIZE / link.rate()
+            self._uplink.full_until = now + min(FULL_SIZE / link.rate(), MAX_FULL_DURATION)
         return self._is_late and self.must_wait
 
     @property

@@ -100,12 +100,14 @@ async def test_background_downloads_hardly_delay_a_command_and_then_finish(autoj
     others = [int(10 ** random.uniform(4, 6.7)) for _ in range(random.randint(4, 16))]
     alone = await Link(*shape).command(needed)
     link = Link(*shape, has_ranges=random.random() < 0.7)
+    link.client._host("proxy.invalid:443").concurrency.slots.resize(random.choice([4, 100]))
     async with trio.open_nursery() as nursery:
         for size in others:
             nursery.start_soon(link.background, size)
         await trio.sleep(random.choice([0, 0.3, 1]))
         assert await link.command(needed) < 1.1 * alone + 0.5
-    assert link.sent == sum(needed + others)
+    repeated = 0 if link.has_ranges else 1.5 * link.rate  # what had arrived before they gave way
+    assert 0 <= link.sent - sum(needed + others) <= repeated
 
 
 async def test_background_downloads_use_a_link_that_latency_leaves_idle(autojump_clock):
@@ -135,7 +137,7 @@ async def test_download_that_gave_way_resumes_while_a_command_runs(autojump_cloc
         Waiters().attach_current_task()
         demand = {"client": client_waits(), "teammate": needed_while(lambda: True), "starvation": nullcontext()}
         with demand[reason], work.waiting():
-            await trio.sleep(MAX_DELAY if reason == "starvation" else 3.5)
+            await trio.sleep(MAX_DELAY if reason == "starvation" else 3.7)
         assert len(nursery.child_tasks) == 1
         nursery.cancel_scope.cancel()
 
