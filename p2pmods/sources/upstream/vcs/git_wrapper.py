@@ -95,6 +95,7 @@ fetch_by_hash() {
     found=$(printf '%s\n' "$wanted" "$plan" | tool grep -v : | git --git-dir=. cat-file --batch-check) || return
     case $found in
     "$wanted commit "* | "$wanted tag "*)  # Another run fetched it while `go` waited for the clone's lock.
+        git --git-dir=. rev-list --quiet --objects "$wanted" --not --all 2>/dev/null || return  # It was interrupted.
         git --git-dir=. update-ref "${1#*:}" "$wanted" && exit ;;
     *" commit "* | *" tree "* | *" blob "*) ;;  # Git would also follow a new tag of an older commit.
     *)

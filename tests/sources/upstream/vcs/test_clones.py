@@ -138,6 +138,20 @@ async def test_fetches_leave_the_same_clone_as_go_alone_for_fewer_bytes(host: Me
 
 
 @with_git
+async def test_an_interrupted_fetch_is_completed(host: MeteredHost) -> None:
+    ada = host.machine("ada")
+    await go(ada, "list", "-m", str(V1))
+    host.commit(LIB, {"n": "1"})
+    host.commit(LIB, {"n": "2"}, "v1.1.0")
+    (clone,) = await trio.Path(ada["GOMODCACHE"]).glob("cache/vcs/*/")
+    commit = await trio.run_process(["git", "cat-file", "commit", "HEAD"], cwd=host.repository, capture_stdout=True)
+    await trio.run_process(["git", "hash-object", "-t", "commit", "-w", "--stdin"], cwd=clone, stdin=commit.stdout)
+    with command(ada):
+        assert await resolve(make_vcs(host), "v1.1.0") == "v1.1.0"
+    await trio.run_process(["git", "fsck", "--no-dangling"], cwd=clone)
+
+
+@with_git
 async def test_the_probes_for_a_package_share_their_work(host: MeteredHost) -> None:
     reads: list[object] = []
     vcs = make_vcs(host, settings=lambda environ: reads.append(environ) or read_go_settings(environ))
