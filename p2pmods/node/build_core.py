@@ -116,6 +116,10 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
         burst=burst,
         deferred_writes=DeferredWrites(context.background, lambda: burst.background_delay(now=trio.current_time())),
         network=network,
-        foreground=Foreground(context.limits.projects.quiet_duration, context.limits.projects.max_yield_duration),
+        foreground=Foreground(
+            context.limits.projects.quiet_duration,
+            context.limits.projects.max_yield_duration,
+            sessions.has_active_command,
+        ),
         swarms=Swarms(config, privacy, rules, network, context.background, context.limits.mesh),
     )

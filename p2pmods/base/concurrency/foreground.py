@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 POLL_INTERVAL: Final = 0.1  # seconds; background work polls, so that a request has nobody to wake
+# How much longer a gap may be while its command is running. `go` is silent while it unpacks zips, but `go run` may
+# stay silent for days.
+RUNNING_COMMAND_FACTOR: Final = 10
 
 
 class _Interrupted(Exception):
@@ -28,14 +31,16 @@ class Foreground:
 
     The node is busy until `quiet_duration` seconds after the last one, which covers the gaps between a command's
     requests. A server may be busy all day, so background work yields for at most `max_delay` seconds.
+    `has_command` returns whether a command that has sent requests is known to be running.
     """
 
-    def __init__(self, quiet_duration: float, max_delay: float) -> None:
+    def __init__(self, quiet_duration: float, max_delay: float, has_command: Callable[[], bool]) -> None:
+        self._has_command = has_command
         self._quiet_duration = quiet_duration
         self._max_delay = max_delay
         self._requests = 0
         self._busy_since = -math.inf
-        self._idle_at = -math.inf
+        self._answered_at = -math.inf
 
     def __enter__(self) -> None:
         if not self.is_busy:
@@ -44,11 +49,14 @@ class Foreground:
 
     def __exit__(self, *_: object) -> None:
         self._requests -= 1
-        self._idle_at = trio.current_time() + self._quiet_duration
+        self._answered_at = trio.current_time()
 
     @property
     def is_busy(self) -> bool:
-        return self._requests > 0 or trio.current_time() < self._idle_at
+        silence = trio.current_time() - self._answered_at
+        if self._requests or silence < self._quiet_duration:
+            return True
+        return silence < RUNNING_COMMAND_FACTOR * self._quiet_duration and self._has_command()
 
     @property
     def has_priority(self) -> bool:

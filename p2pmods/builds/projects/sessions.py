@@ -204,6 +204,10 @@ class SessionRegistry:
         self._running.add(session)
         self._added.unpark_all()
 
+    def has_active_command(self) -> bool:
+        """Return whether a local process that has sent requests is still running."""
+        return any(session.is_running and session.first_request_at < math.inf for session in self._running)
+
     def private(self) -> list[PrivateLists]:
         """Return the private patterns of all running commands. Thread-safe."""
         return [lists for session in self._running.copy() for lists in session.private]

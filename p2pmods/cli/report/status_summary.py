@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable
+from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.report.mesh import (
     all_peers,
@@ -13,6 +14,7 @@ from p2pmods.cli.report.mesh import (
     peer_names_text,
     swarms_of,
     teammates_text,
+    uploads_text,
 )
 from p2pmods.cli.report.projects import projects_text
 from p2pmods.cli.terminal.module_counts import join_with_and
@@ -43,6 +45,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
     private modules from the node.
     """
     verdict = report["verdict"]
+    is_spared = report["mesh"].get("code") == Code.LAST_RESORT
     rows = [
         ("Node", node_text(report)),
         *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
@@ -51,6 +54,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
         *labeled("Team", _team_texts(report)),
         *_private_rows(report, bypasses_teams=bypasses_teams),
         *labeled("LAN", _lan_texts(report)),
+        *([("Uploads", uploads_text(report["mesh"]))] if is_spared else []),
         *project_rows(report),
         ("Cache", _cache_text(report)),
         *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),

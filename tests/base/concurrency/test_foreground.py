@@ -16,7 +16,7 @@ QUIET, MAX_DELAY, DURATION = 2, 30, 5
 @pytest.mark.parametrize("seed", range(12))
 async def test_transfer_runs_only_between_commands_until_it_is_overdue(autojump_clock, seed):
     entropy = random.Random(seed)
-    foreground = Foreground(QUIET, MAX_DELAY)
+    foreground = Foreground(QUIET, MAX_DELAY, lambda: False)
     requests, runs = [], []
 
     async def record(periods, seconds):
@@ -47,11 +47,20 @@ async def test_transfer_runs_only_between_commands_until_it_is_overdue(autojump_
 
 
 async def test_node_that_is_always_busy_delays_its_work_only_once(autojump_clock):
-    foreground = Foreground(QUIET, MAX_DELAY)
+    foreground = Foreground(QUIET, MAX_DELAY, lambda: False)
     with foreground:
         for _ in range(3):
             await foreground.wait_idle()
     assert trio.current_time() == pytest.approx(MAX_DELAY, abs=2 * POLL_INTERVAL)
+
+
+@pytest.mark.parametrize(("exits_at", "idle_at"), [(0, QUIET), (7, 7), (3600, 20)])
+async def test_silent_command_counts_for_a_while_unless_it_has_exited(autojump_clock, exits_at, idle_at):
+    foreground = Foreground(QUIET, MAX_DELAY, lambda: trio.current_time() < exits_at)
+    with foreground:
+        pass
+    await foreground.wait_idle()
+    assert trio.current_time() == pytest.approx(idle_at, abs=2 * POLL_INTERVAL)
 
 
 async def test_error_of_a_transfer_is_raised_unwrapped():
@@ -59,4 +68,4 @@ async def test_error_of_a_transfer_is_raised_unwrapped():
         raise PeerError("", "gone")
 
     with pytest.raises(PeerError):
-        await Foreground(QUIET, MAX_DELAY).run_yielding(fail)
+        await Foreground(QUIET, MAX_DELAY, lambda: False).run_yielding(fail)

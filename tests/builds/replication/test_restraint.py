@@ -8,9 +8,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from p2pmods.base.concurrency.request_context import current_context, is_fail_fast
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.builds.replication import keeper
 from p2pmods.builds.replication.replicator import Replicator
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
+from p2pmods.sources.upstream.errors import Unresponsive
 from tests.builds.projects.samples import add_project
 from tests.builds.replication.test_extras import NEW_LIB, WITH_GIT, release
 from tests.builds.replication.test_keeper import GADGET, has
@@ -94,3 +97,23 @@ async def test_copy_in_flight_stops_for_a_command_and_resumes(world, cluster, mo
     wanted = module if is_same_file else GADGET
     assert (await bob.file(wanted, "zip")).content == world.zips[wanted]
     await wait_until(lambda: has(bob, module) or len(bob.node.store.pinned.files_for(module)) == 2)
+
+
+async def test_command_that_joins_a_background_fetch_makes_its_own_patient_attempt(world, cluster, monkeypatch):
+    world.publish()
+    ann = await cluster.start("ann", replicate="own")
+    fetch_file = ann.node.upstream.fetch_file
+    restricted = []
+
+    async def fail_if_restricted(key, *arguments, **options):
+        if str(key).endswith(".zip") and not current_context().may_use_vcs:
+            restricted.append((has_waiting_client(), is_fail_fast()))
+            await wait_until(has_waiting_client)
+            raise Unresponsive("upstream", "no response yet")
+        return await fetch_file(key, *arguments, **options)
+
+    monkeypatch.setattr(ann.node.upstream, "fetch_file", fail_if_restricted)
+    await add_project(world, ann, WIDGET)
+    await wait_until(lambda: restricted)
+    assert (await ann.file(WIDGET, "zip")).content == world.zips[WIDGET]
+    assert set(restricted) == {(False, True)}

@@ -252,6 +252,7 @@ async def test_pinned_file_is_deleted_once_the_database_contradicts_it(world: Wo
     assert (await bob.file(WIDGET, "zip")).content == genuine
 
 
+@pytest.mark.usefixtures("no_prefetch")
 async def test_public_peer_gets_only_offered_files_by_hash(world: World, cluster: Cluster) -> None:
     """A file whose proof is fetched because of the request becomes offered too."""
     ann, bob = await start_pair(world, cluster)
