@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 DOWNLOAD_MESSAGES: Final = (Claim, Renew, GetMetadata, GetFile, Follow, GetPieces)
 ACTIVITY_TTL: Final = 5.0  # seconds after such a message for which its sender counts as downloading
-COUNT_TTL: Final = 0.05  # seconds for which the number of those peers is cached
+COUNT_TTL: Final = 0.005  # seconds for which the number of those peers is cached
 MIN_ROOM_PEERS: Final = 3  # downloading peers that make a room
 PROBE_INTERVAL: Final = 0.1  # seconds between a response and the next probe
 MAX_PROBE_LATENCY: Final = 0.1  # seconds; a peer that takes longer is gone, or its connection is full

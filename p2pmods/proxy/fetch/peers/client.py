@@ -248,6 +248,9 @@ class PeerFetcher:
             if mesh is meshes[-1]:
                 timeout = self._limits.home_response_timeout
                 found = await mesh.lookups.metadata(key, timeout, held_only=held_only, on_response=on_response)
+                has_responded = contest.timeout == math.inf
+                if found is None and held_only and has_responded and not self.activity.is_sole_downloader():
+                    found = await mesh.lookups.metadata(key, timeout, on_response=on_response)  # Others have begun.
             else:
                 found = await mesh.lookups.metadata_from_provider(key, self._limits.max_home_timeout)
             if found is None:
