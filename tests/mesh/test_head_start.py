@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Claim, Lookup
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.messages import GetManifest, GetMetadata, WhichByHash
 from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.proxy.fetch.limits import HeadStartLimits, SearchLimits
+from p2pmods.proxy.fetch.peers import activity
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh import test_manifests as private
 from tests.mesh.hostile_peer import never_responding, versions_at
@@ -81,6 +82,20 @@ async def test_idle_home_downloads_nothing_for_the_only_busy_node(world, cluster
     module = world.publish(versions_at(ann.node_id, bob.node_id)())
     assert (await bob.file(module, "mod")).headers["P2pmods-Source"] == "upstream"
     assert world.request_count(".mod") == 1
+
+
+@pytest.mark.limits
+async def test_three_downloading_peers_make_a_room(cluster, nursery, monkeypatch):
+    monkeypatch.setattr(activity, "ACTIVITY_TTL", 3600)
+    monkeypatch.setattr(activity, "COUNT_TTL", 0)
+    ann, *others = await start_linked(cluster, "ann", "bob", "cid", "dan")
+    seen = activity.PeerActivity(ann.node.swarms.meshes, nursery)
+    assert seen.is_sole_downloader()
+    for other in others:
+        assert not seen.is_room()
+        await other.node.mesh.lookups.first_metadata(FileKey(WIDGET, FileKind.MOD), [ann.node_id], held_only=True)
+        assert not seen.is_sole_downloader()
+    assert seen.is_room()
 
 
 async def test_private_module_and_its_probes_wait_for_no_silent_teammate(world, cluster, monkeypatch):

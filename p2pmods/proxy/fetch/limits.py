@@ -45,7 +45,7 @@ class SearchLimits:
 class HeadStartLimits:
     """The parameters of the peers' head start over the upstream. `peers/head_start.py` explains the terms."""
 
-    duration: float = 0.35  # The delay at which peers are behind.
+    duration: float = 0.3  # The delay at which peers are behind.
     delay_ttl: float = 10.0  # The delay is forgotten when no peer has been late for this long.
     min_trial: float = 0.3  # The time over which hedges are compared with peers, from the upstream's first byte.
     trial_round_trips: int = 8  # The same in round trips, if that is longer, because TCP starts slowly.

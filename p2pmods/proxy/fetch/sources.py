@@ -502,8 +502,8 @@ class Search:
         """Return the file from the bucket, or else None, because its failure must not decide the verdict."""
         fetch: Callable[..., Awaitable[FetchResult]]
         if (bucket := self._public_bucket()) is not None:
-            # A claim, which passes its own spool, advertises the zip at once, so its lookup cannot be deferred.
-            fetch = partial(bucket.fetch, incoming=incoming, h1=self._h1 if spool is None else None)
+            # Peers are waiting for a download under a lease, so its lookup cannot be deferred.
+            fetch = partial(bucket.fetch, incoming=incoming, h1=self._h1 if incoming is None else None)
         elif (private := self._sources.private_bucket) is not None and private.covers(self._key.module.path):
             fetch = partial(private.fetch, h1=self._h1)
         else:

@@ -190,6 +190,8 @@ class HeadStart:
                     found = await hedge()
                     if not contest._is_closed:
                         self._late_at = trio.current_time()
+                        if contest._waited >= contest.timeout and not contest.is_in_room():
+                            self._add_delay(math.inf)  # The command's next request must not wait again.
                     return found
             except SourceError:
                 contest._has_hedge_failed = True
@@ -230,7 +232,8 @@ class HeadStart:
         for contest in self._contests:
             if self._needs_hedge(contest):
                 contest._wakeup.set()
-            elif contest._hedge is not None and not contest._is_closed:
+            elif contest._hedge is not None and contest._hedge_bytes and not contest._is_closed:
+                # Version control shows no bytes until it has finished, and would lose its work.
                 is_ahead = contest._peer_bytes > max(contest._peer_bytes_before_hedge, contest._hedge_bytes)
                 if is_ahead:
                     contest._hedge.cancel()
