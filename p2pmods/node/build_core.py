@@ -96,7 +96,7 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
     rules = LiveRules(config)
     context.store.set_rules(rules.current)
     unproven_deliveries = UnprovenDeliveries(time.time)
-    burst = BurstDetector()
+    burst = BurstDetector(sessions.has_active_command)
     network = NetworkPolicy(
         has_upload_limit=not config.upload_limit.is_automatic, metered=config.metered, full_reason=full_reason
     )

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from p2pmods.proxy.ingest.burst_detector import BURST_FETCHES, IDLE_TIMEOUT, MAX_BACKGROUND_DELAY, BurstDetector
+from p2pmods.proxy.ingest.burst_detector import (
+    BURST_FETCHES,
+    COMMAND_IDLE_TIMEOUT,
+    IDLE_TIMEOUT,
+    MAX_BACKGROUND_DELAY,
+    BurstDetector,
+)
 
 
 def test_few_fetches_are_not_a_burst() -> None:
@@ -37,3 +43,14 @@ def test_background_work_does_not_wait_forever_for_a_burst() -> None:
     assert burst.is_active(now=100)
     assert burst.background_delay(now=1) > 0
     assert burst.background_delay(now=MAX_BACKGROUND_DELAY + 2) == 0
+
+
+def test_running_command_may_be_silent_for_longer_but_not_forever() -> None:
+    commands = ["go mod download"]
+    burst = BurstDetector(lambda: bool(commands))
+    for _ in range(BURST_FETCHES):
+        burst.record_fetch(now=0)
+    assert burst.background_delay(now=IDLE_TIMEOUT)
+    assert not burst.background_delay(now=COMMAND_IDLE_TIMEOUT)
+    commands.clear()
+    assert not burst.background_delay(now=IDLE_TIMEOUT)
