@@ -118,7 +118,7 @@ class MeshCommands:
 
     def pause(self, paused: bool) -> PauseReport:
         """Pause or resume all uploads and advertising, until the node stops. Downloads from peers continue."""
-        self._network.set_paused(paused and bool(self._meshes()))  # Without a mesh, the command fails.
+        self._network.set_paused(paused)
         return {"mesh": self.mesh()}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
