@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 
 from p2pmods.base.concurrency.request_context import current_context, is_command_offline, last_resort
@@ -62,6 +63,8 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 MODULE_CACHE: Final = "module cache"
+
+log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -405,6 +408,7 @@ class Search:
         self, contest: Contest, download: Callable[[Spool | None], Awaitable[FetchResult | None]]
     ) -> FetchResult | None:
         """Get the file from the bucket or else with `download`, while peers are still trying."""
+        log.debug("peers have used up their head start", file=str(self._key))
         contest.hedge_sink = spool = Spool(self._sources.store.temp) if self._is_zip else None
         return await self.bucket(spool) or await download(spool)
 
