@@ -19,12 +19,14 @@ import structlog
 import trio
 
 from p2pmods.base.concurrency.deadlines import seconds_until
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.errors import PeerError
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.claimant import (
     CancelTransfers,
     ClaimAction,
     Claimant,
+    ClaimState,
     FetchFrom,
     GoUpstream,
     OwnedLease,
@@ -81,10 +83,14 @@ class ClaimDriver:
         self._is_over = False
 
     async def run(self) -> None:
-        """Run the machine's timers until the claim is over."""
+        """Run the machine's timers until the claim is over.
+
+        A source is not blamed for this node's own lag, which would delay a download from the upstream just as much.
+        """
         while not self._is_over:
             self._carry_out(self._machine.handle_timer(now=trio.current_time()))
-            with trio.move_on_after(seconds_until(self._machine.next_timer(now=trio.current_time()))):
+            timeout = lag_tolerant_timeout if self._machine.state is ClaimState.RECEIVING else trio.move_on_after
+            with timeout(seconds_until(self._machine.next_timer(now=trio.current_time()))):
                 await self._changes.park()
 
     async def next_source(self) -> ZipSource:

@@ -13,7 +13,7 @@ from trio.testing import wait_all_tasks_blocked
 from p2pmods.base.errors import PeerError, Unavailable
 from p2pmods.mesh.directory.zip_claim import ClaimDriver
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.claimant import CancelTransfers, FetchFrom, GoUpstream
+from p2pmods.protocol.directory.claimant import CancelTransfers, ClaimState, FetchFrom, GoUpstream
 from p2pmods.protocol.directory.messages import Stop
 
 if TYPE_CHECKING:
@@ -276,3 +276,15 @@ async def test_progress_runs_the_timers_only_if_one_has_become_due(nursery: trio
     harness.claim.progress(1 << 20, 1 << 20, 0.0)
     await wait_all_tasks_blocked()
     assert harness.directory.notifications == [NOTICE] * is_due
+
+
+@pytest.mark.parametrize(("state", "timers"), [(ClaimState.RECEIVING, 1), (ClaimState.FETCHING, 2)])
+async def test_own_lag_postpones_a_complaint_but_not_a_renewal(autojump_clock, case, state, timers):
+    case.machine.state, case.machine.timer = state, trio.current_time() + 3
+    case.run()
+    for _ in range(10):
+        await trio.sleep(0.01)
+        autojump_clock.jump(0.5)
+    assert case.machine.calls.count("handle_timer") == timers
+    await trio.sleep(4)
+    assert case.machine.calls.count("handle_timer") == 2

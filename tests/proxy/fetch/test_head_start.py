@@ -126,8 +126,13 @@ async def test_a_slow_peer_delivers_if_the_upstream_is_worse(autojump_clock, nur
 
 @pytest.mark.parametrize(
     "options",
-    [{"excuse": lambda: True}, {"is_in_room": lambda: True}, {"cpu_time": trio.current_time}],
-    ids=["the peer waits for the uplink", "room", "busy node"],
+    [
+        {"excuse": lambda: True},
+        {"is_in_room": lambda: True},
+        {"is_in_room": lambda: trio.current_time() < 1},
+        {"cpu_time": trio.current_time},
+    ],
+    ids=["the peer waits for the uplink", "room", "room that falls silent", "busy node"],
 )
 async def test_no_hedge_starts_where_it_would_not_help(autojump_clock, nursery, options):
     upstream = Line(40 * MBIT, 0.02)

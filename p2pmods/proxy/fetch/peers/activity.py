@@ -23,6 +23,7 @@ DOWNLOAD_MESSAGES: Final = (Claim, Renew, GetMetadata, GetFile, Follow, GetPiece
 ACTIVITY_TTL: Final = 5.0  # seconds after such a message for which its sender counts as downloading
 COUNT_TTL: Final = 0.005  # seconds for which the number of those peers is cached
 MIN_ROOM_PEERS: Final = 3  # downloading peers that make a room
+ROOM_TTL: Final = 30.0  # seconds for which a room outlasts their messages, which pause while `go` unpacks zips
 PROBE_INTERVAL: Final = 0.1  # seconds between a response and the next probe
 MAX_PROBE_LATENCY: Final = 0.1  # seconds; a peer that takes longer is gone, or its connection is full
 PROBE_TIMEOUT: Final = 5.0  # seconds
@@ -47,6 +48,7 @@ class PeerActivity:
         self._probes: BoundedDict[str, _Probe] = BoundedDict(MAX_PROBED_PEERS)
         self._count = 0
         self._counted_at = -math.inf
+        self._room_until = -math.inf
 
     def is_sole_downloader(self) -> bool:
         """Return whether no peer seems to be downloading public modules."""
@@ -54,7 +56,9 @@ class PeerActivity:
 
     def is_room(self) -> bool:
         """Return whether so many peers are downloading that each would get only a small share of the uplink."""
-        return self._downloading_peers() >= MIN_ROOM_PEERS
+        if self._downloading_peers() >= MIN_ROOM_PEERS:
+            self._room_until = trio.current_time() + ROOM_TTL
+        return trio.current_time() < self._room_until
 
     def _downloading_peers(self) -> int:
         now = trio.current_time()

@@ -13,8 +13,8 @@ When the delay reaches the head start, peers are *behind*, and each file that a 
 parallel download from the upstream. Peers keep sending, so they still deliver if the hedge fails. They are no longer
 behind once they have made up the delay, or the hedges prove no faster, or nothing has been late for a while.
 
-Hedges are not coordinated, so a room full of nodes would download one copy each. The caller therefore asks for none
-there, and leaves slow peers to the rule in `protocol/directory/slow_peer.py`.
+Hedges are not coordinated, so a room full of nodes would download one copy each. A public zip therefore gets none
+there, and its slow peers are left to the rule in `protocol/directory/slow_peer.py`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ T = TypeVar("T")
 class Contest:
     """The progress of peers and of the hedge on one file.
 
-    `link` leads to the file's upstream. While `is_in_room` returns true, the file causes no delay. Whatever the
+    `link` leads to the file's upstream. Once `is_in_room` returns true, the file causes no delay. Whatever the
     delay, the hedge starts if peers have kept a client waiting for `timeout` seconds without an excuse. From then
     on, a failure of the hedge ends their attempt too.
     """
@@ -72,7 +72,11 @@ class Contest:
     _peers: trio.CancelScope = field(default_factory=trio.CancelScope)
     _wakeup: trio.Event = field(default_factory=trio.Event)
     _has_hedge_failed: bool = False
+    _was_in_room: bool = field(init=False)
     _is_closed: bool = False  # peers have nothing more to contribute
+
+    def __post_init__(self) -> None:
+        self._was_in_room = self.is_in_room()
 
     def received(self, count: int) -> None:
         """Record that `count` bytes have arrived from peers."""
@@ -96,6 +100,11 @@ class Contest:
     @property
     def _hedge_bytes(self) -> int:
         return 0 if self.hedge_sink is None else self.hedge_sink.size
+
+    def _has_been_in_room(self) -> bool:
+        """Return whether others may still want the file. They send few requests while they wait for a large one."""
+        self._was_in_room = self._was_in_room or self.is_in_room()
+        return self._was_in_room
 
     def _is_owed(self) -> bool:
         """Return whether a client is waiting for peers that have no excuse."""
@@ -190,7 +199,7 @@ class HeadStart:
                     found = await hedge()
                     if not contest._is_closed:
                         self._late_at = trio.current_time()
-                        if contest._waited >= contest.timeout and not contest.is_in_room():
+                        if contest._waited >= contest.timeout and not contest._has_been_in_room():
                             self._add_delay(math.inf)  # The command's next request must not wait again.
                     return found
             except SourceError:
@@ -202,7 +211,7 @@ class HeadStart:
         return None
 
     def _needs_hedge(self, contest: Contest) -> bool:
-        is_due = contest._waited >= contest.timeout or (self._is_behind and not contest.is_in_room())
+        is_due = contest._waited >= contest.timeout or (self._is_behind and not contest._has_been_in_room())
         return is_due and contest._is_owed()
 
     async def _tick_while_needed(self) -> None:
@@ -224,7 +233,8 @@ class HeadStart:
             contest._waited += idle
             if contest._has_hedge_failed and contest._waited >= contest.timeout:
                 contest._peers.cancel()
-        if any(now - contest._client_since > contest._round_trip and not contest.is_in_room() for contest in owed):
+        late = (contest for contest in owed if now - contest._client_since > contest._round_trip)
+        if not all(contest._has_been_in_room() for contest in late):
             self._delay += idle  # The bytes of this tick are deducted before the delay is judged.
             self._late_at = now
         self._count_bytes(*self._contests)
@@ -276,7 +286,7 @@ class HeadStart:
         share = 1 / max(sum(other._has_client() for other in self._contests), 1)  # Concurrent waits overlap.
         if is_delivered:
             self._add_delay(-share * max(contest._round_trip - waited, 0.0))
-        elif waited > MIN_ROUND_TRIP and not contest.is_in_room():
+        elif waited > MIN_ROUND_TRIP and not contest._has_been_in_room():
             self._add_delay(share * min(contest._waited, contest._round_trip))
             self._late_at = trio.current_time()
 
