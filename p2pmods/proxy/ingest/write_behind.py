@@ -232,7 +232,11 @@ class WriteBehind:
             while self._queue:
                 await self._wait_idle()
                 paths = list(self._urgent or islice(self._queue, BATCH_SIZE))
+                is_awaited = bool(self._urgent)
                 self._urgent.clear()
+                if not is_awaited and any(item.verified.proven for path in paths for item in self._queue[path]):
+                    await self.deferred_writes.wait_empty()  # Nothing looks up the lost record of a verified file.
+                    self._urgent.difference_update(paths)
                 async with trio.open_nursery() as nursery:
                     for items in map(self._queue.pop, paths):
                         nursery.start_soon(self._commit_items, items)

@@ -19,6 +19,7 @@ from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import VerifiedFile, admit, check_mod, check_zip
 from p2pmods.testing import upstream_faults as faults
+from tests.polling import wait_until
 from tests.world import WIDGET, World, limits_of
 
 if TYPE_CHECKING:
@@ -223,3 +224,15 @@ async def test_records_are_on_disk_once_a_command_has_waited_for_verification(
         await node.file(WIDGET, "mod")
         await node.control("POST", "prove", {"modules": [str(WIDGET)]})
         assert (tmp_path / f"node/modules/sumdb/{world.log.name}/lookup/{WIDGET}").exists()
+
+
+async def test_full_queue_writes_records_before_the_files_that_they_verify(world, tmp_path, monkeypatch):
+    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)
+    monkeypatch.setattr(WriteBehind, "_has_reached_limit", lambda _self, divisor: divisor > 1)
+    world.publish()
+    record = f"sumdb/{world.log.name}/lookup/{WIDGET}"
+    async with world.node() as node:
+        await node.get(f"/{record}")
+        await node.file(WIDGET, "mod")
+        await wait_until((tmp_path / "node/modules" / FileKey(WIDGET, FileKind.MOD).url_path).exists)
+        assert (tmp_path / "node/modules" / record).exists()
