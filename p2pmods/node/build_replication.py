@@ -85,6 +85,7 @@ def build_replication(
             ingest.ingester,
             sumdb.client,
             ingest.stream_prover,
+            block_check=fetch.block_check,
             foreground=core.foreground,
             disk_limiter=ingest.disk_limiter,
             peer_sumdb=sumdb.for_peers,

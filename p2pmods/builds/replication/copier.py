@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+    from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.proxy.ingest.streaming_gate_lookups import StreamProver
@@ -64,6 +65,7 @@ class Copier:
         sumdb: SumdbClient,
         stream_prover: StreamProver,
         *,
+        block_check: UpstreamBlockCheck,
         foreground: Foreground,
         disk_limiter: DiskLimiter,
         peer_sumdb: PeerSumdbClient | None,
@@ -71,6 +73,7 @@ class Copier:
         limits: SeedLimits,
     ) -> None:
         self.zips_copied = 0
+        self._block_check = block_check
         self._foreground = foreground
         self._store = store
         self._fetcher = fetcher
@@ -111,14 +114,18 @@ class Copier:
 
     async def copy_own_private(self, key: FileKey, h1: str) -> bool:
         """Store a file of this machine's projects under its hash, if a team shares it. Return whether it arrived."""
-        mesh = self._private_modules.mesh_for(key.module.path)
-        return mesh is not None and await self._private_modules.copy(mesh, key, h1, self._foreground)
+        teams = [mesh for mesh in self._meshes() if mesh.policy.is_team_module(key.module.path)]
+        for mesh in teams:  # A team has two meshes while it rotates its secret.
+            if await self._private_modules.copy(mesh, key, h1, self._foreground):
+                return True
+        return False
 
     async def copy_own_zip(self, key: FileKey) -> None:
         """Copy a public zip of this machine's projects, if a peer on the LAN has it."""
         for mesh in directories(self._meshes(), key.module.path):
             usable = (holder for holder in await mesh.lookups.locate(key) if self._is_usable_provider(mesh, holder))
             if nearby := [holder for holder in usable if not mesh.policy.is_over_vpn(holder.node)]:
+                self._block_check.start(key)  # The upstream may be unreachable when a build first needs the zip.
                 with (
                     suppress(PeerError, SourceError, SumdbError, StoreError),
                     trio.move_on_after(self._limits.copy_timeout),

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
@@ -138,21 +138,31 @@ class Keeper:
                     state = None
 
     async def _review_attempts(self, missing: dict[FileKey, _Missing]) -> bool:
-        """Forget the attempts at files for which a source has appeared, and return whether there were any."""
+        """Reschedule the files for which a source may have appeared, and return whether there were any."""
         was_online, self._was_online = self._was_online, self._is_online()
         has_recovered = self._was_online and not was_online
         has_news = self._teammates.has_news() and self._gate.problem(for_others=False) is None
         if not has_recovered and not has_news:
             return False
         temporary = {key: tried for key, tried in self._attempts.items() if tried.is_temporary}
-        found = {key for key in temporary if has_recovered and self._privacy.may_ask_proxy(key.module.path)}
+        own = {key for key in temporary if missing[key].demand is Demand.OWN}
+        found: set[FileKey] = set()
+        if has_recovered:
+            found = own | {key for key in temporary if self._privacy.may_ask_proxy(key.module.path)}
         if has_news:
             await self._gate.wait_idle()
+            if self._teammates.has_returned():  # Its connection may still be too weak to answer `find_new`.
+                soon = trio.current_time() + self._backoff(self._limits.reread_interval).delay(1)
+                for key in own:
+                    self._attempts[key] = replace(temporary[key], count=1, next_at=min(soon, temporary[key].next_at))
             failed = {key: missing[key].h1 for key, tried in temporary.items() if not tried.is_unlisted}
             unlisted = [key for key, tried in self._attempts.items() if tried.is_unlisted]
             found |= await self._teammates.find_new(failed, unlisted)
         self._attempts = {key: tried for key, tried in self._attempts.items() if key not in found}
-        return bool(found)
+        return bool(found or own)
+
+    def _backoff(self, longest: float) -> Backoff:
+        return Backoff(4 * self._limits.poll_interval, longest)
 
     async def _fetch_all(self, missing: dict[FileKey, _Missing], due: Iterator[FileKey]) -> None:
         wishes = self._wishes()
@@ -251,7 +261,7 @@ class Keeper:
             is_soon = is_temporary and (demand is Demand.OWN or self._privacy.may_ask_proxy(key.module.path))
             longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
             is_urgent = is_temporary or missing[key].is_required  # A mirror often has only what builds have read.
-            delay = Backoff(4 * self._limits.poll_interval, longest).delay(count) if is_urgent else longest
+            delay = self._backoff(longest).delay(count) if is_urgent else longest
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
 
     async def _fetch(self, key: FileKey, h1: str, *, may_copy: bool) -> int:

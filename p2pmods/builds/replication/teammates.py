@@ -51,6 +51,11 @@ class Teammates:
                 found.add(key)
         return found
 
+    def has_returned(self) -> bool:
+        """Return whether a teammate has become a supplier since the last call of `find_new`."""
+        suppliers = self._current_suppliers()
+        return any(nodes.difference(self._suppliers.get(mesh, ())) for mesh, nodes in suppliers.items())
+
     def has_news(self) -> bool:
         """Return whether `find_new` could find anything."""
         return (self._current_suppliers(), self._catalogs()) != (self._suppliers, self._seen_catalogs)

@@ -22,6 +22,7 @@ from tests.builds.replication.test_team import start, wait_private_copy
 from tests.mesh.team.test_secret_rotation import team_mesh
 from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
 from tests.polling import wait_until
+from tests.proxy.fetch.test_upstream_block_check import MALWARE, WIDGET_PREFIX, open_alarms
 from tests.world import WIDGET, noise
 
 pytestmark = pytest.mark.slow
@@ -117,3 +118,34 @@ async def test_command_that_joins_a_background_fetch_makes_its_own_patient_attem
     await wait_until(lambda: restricted)
     assert (await ann.file(WIDGET, "zip")).content == world.zips[WIDGET]
     assert set(restricted) == {(False, True)}
+
+
+async def test_copy_for_an_own_project_is_checked_against_the_upstream(world, cluster):
+    world.publish()
+    ann = await start(cluster, "ann", replicate="off")
+    bob = await start(cluster, "bob", ann, replicate="own")
+    assert await fetch_statuses(ann, WIDGET) == {200}
+    await wait_offered(bob, WIDGET)
+    world.upstream.fault(f"{WIDGET_PREFIX}zip", MALWARE)
+    await add_project(world, bob, WIDGET)
+    await wait_until(lambda: open_alarms(bob))
+    await wait_until(lambda: not has(bob, WIDGET))
+
+
+async def test_returning_teammate_that_does_not_answer_at_first_is_asked_again(world, cluster, monkeypatch):
+    async def no_answer(*_):
+        return {}
+
+    backoff = SimpleNamespace(delay=lambda count: 0.2 if count < 2 else 3600)
+    monkeypatch.setattr(keeper, "Backoff", lambda *_: backoff)
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann", offline=True, replicate="own")
+    attempted = record_ended(monkeypatch, ann.node.fetcher, "get")
+    await add_project(world, ann, LIB)
+    await wait_until(lambda: len(attempted) == 4)
+    await ann.control("POST", "pause", {"paused": True})
+    bob = await start(cluster, "bob", ann)
+    assert await fetch_statuses(bob) == {200}
+    monkeypatch.setattr(team_mesh(ann, TEAM.name).by_hash, "locate", no_answer)
+    await ann.control("POST", "pause", {"paused": False})
+    await wait_private_copy(ann)
