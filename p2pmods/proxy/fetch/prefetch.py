@@ -79,6 +79,7 @@ class Prefetcher:
         self._version_lists = version_lists
         self._local_files = fetcher.local_files
         self._block_check = sources.block_check
+        self._peers = sources.peers
         self._prover = sources.prover
         self._upstream = sources.upstream
         self._nursery = sources.nursery
@@ -184,14 +185,24 @@ class Prefetcher:
         self._resume(plan)
 
     def _look_up(self, plan: PrefetchPlan, key: FileKey) -> None:
-        """Start the checksum lookup that the command will request once it has a file that its go.sum lacks."""
+        """Start the checksum lookup that the command will request once it has a file that its go.sum lacks.
+
+        While peers deliver its files, they send the records along.
+        """
+        if plan.last_source is SourceKind.PEER or (plan.last_source is None and self._has_peers(key)):
+            return
         is_expected = plan.intent.queries_versions and plan.request_h1(key) is None
         if is_expected and self._privacy.may_tell_peers(key.module.path):
             self._prover.store_record(key)
 
+    def _has_peers(self, key: FileKey) -> bool:
+        return self._peers is not None and bool(self._peers.fetcher.directories(key.module.path))
+
     def _learn(self, plan: PrefetchPlan, result: FetchResult) -> None:
-        if result.key.kind is FileKind.MOD and result.source in _PREDICTIVE_SOURCES:
-            plan.record_go_mod(result)
+        if result.source in _PREDICTIVE_SOURCES:
+            plan.last_source = result.source
+            if result.key.kind is FileKind.MOD:
+                plan.record_go_mod(result)
 
     def _resume(self, plan: PrefetchPlan) -> None:
         if not plan.is_started:

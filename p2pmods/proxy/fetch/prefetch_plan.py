@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.singleflight import SharedWork
     from p2pmods.proxy.fetch.version_lists import VersionResponse
     from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.store.trust.evidence import SourceKind
 
 # The maximum number of prefetches in flight for one command. It is halved when the upstream is overloaded.
 MAX_IN_FLIGHT: Final = 32
@@ -142,6 +143,7 @@ class PrefetchPlan:
         self.is_ready = trio.Event()
         self.is_stopped = False
         self.is_started = False
+        self.last_source: SourceKind | None = None  # where its latest download came from
         self.is_prepared = False  # whether connections have been opened for it
         self.requested: set[Job] = set()
         self.lists: dict[str, SharedWork[VersionResponse | None]] = {}  # prefetched, and not requested yet
