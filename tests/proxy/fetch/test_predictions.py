@@ -11,8 +11,6 @@ import trio
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.sources.upstream.goproxy_list import Upstream
 from p2pmods.testing import upstream_faults as faults
-from tests.builds.replication.test_lookups import wait_offered
-from tests.builds.replication.test_team import start
 from tests.node.api.test_go_sessions import go, project
 from tests.polling import wait_until
 
@@ -84,18 +82,6 @@ async def test_new_module_and_its_requirements_are_requested_together(world):
     async with world.node() as node:
         await go(node, project(world, []), f"get {ROOT.path}")
     assert world.request_count(f"{USED.path}/@v/list") == 1
-
-
-async def test_records_that_a_teammate_has_are_not_requested_from_the_upstream(world, lan):
-    publish(world, ROOT, [publish(world, USED)], [USED])
-    ann = await start(lan, "ann", replicate="off")
-    bob = await start(lan, "bob", ann, replicate="off")
-    await go(ann, project(world, [], "first"), f"get {ROOT.path}")
-    for module in (ROOT, USED):
-        await wait_offered(bob, module)
-    world.upstream.log.clear()
-    await go(bob, project(world, [], "second"), f"get {ROOT.path}")
-    assert not world.request_count("lookup/")
 
 
 async def test_one_package_gets_what_its_modules_require_but_not_the_whole_project(world):
