@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 DOWNLOAD_MESSAGES: Final = (Claim, Renew, GetMetadata, GetFile, Follow, GetPieces)
 ACTIVITY_TTL: Final = 5.0  # seconds after such a message for which its sender counts as downloading
-COUNT_TTL: Final = 0.005  # seconds for which the number of those peers is cached
+COUNT_TTL: Final = 0.005  # seconds for which the set of those peers is cached
 MIN_ROOM_PEERS: Final = 3  # downloading peers that make a room
 ROOM_TTL: Final = 30.0  # seconds for which a room outlasts their messages, which pause while `go` unpacks zips
 PROBE_INTERVAL: Final = 0.1  # seconds between a response and the next probe
@@ -46,29 +46,35 @@ class PeerActivity:
         self._meshes = meshes
         self._nursery = nursery
         self._probes: BoundedDict[str, _Probe] = BoundedDict(MAX_PROBED_PEERS)
-        self._count = 0
+        self._peers: set[str] = set()
         self._counted_at = -math.inf
         self._room_until = -math.inf
 
     def is_sole_downloader(self) -> bool:
         """Return whether no peer seems to be downloading public modules."""
-        return not self._downloading_peers()
+        return not self._downloading_peers() and not self._is_crowded()
 
     def is_room(self) -> bool:
         """Return whether so many peers are downloading that each would get only a small share of the uplink."""
-        if self._downloading_peers() >= MIN_ROOM_PEERS:
+        if len(self._downloading_peers()) >= MIN_ROOM_PEERS or self._is_crowded():
             self._room_until = trio.current_time() + ROOM_TTL
         return trio.current_time() < self._room_until
 
-    def _downloading_peers(self) -> int:
+    def has_other_followers(self, fetcher: str) -> bool:
+        """Return whether other peers may be waiting for `fetcher` too. If it fails, only one should take over."""
+        return self.is_room() or any(peer != fetcher for peer in self._downloading_peers())
+
+    def _is_crowded(self) -> bool:
+        """Return whether a swarm is in crowd mode, where a leaf sees few of the others' requests."""
+        return any(mesh.lookups.is_crowded for mesh in self._meshes())
+
+    def _downloading_peers(self) -> set[str]:
         now = trio.current_time()
         if now >= self._counted_at + COUNT_TTL:
             meshes, since = self._meshes(), now - ACTIVITY_TTL
-            peers = {peer for mesh in meshes for peer in mesh.links.senders_of(DOWNLOAD_MESSAGES, since=since)}
-            is_crowded = any(mesh.lookups.is_crowded for mesh in meshes)  # A leaf sees few of the others' requests.
-            self._count = MIN_ROOM_PEERS if is_crowded else len(peers)
+            self._peers = {peer for mesh in meshes for peer in mesh.links.senders_of(DOWNLOAD_MESSAGES, since=since)}
             self._counted_at = now
-        return self._count
+        return self._peers
 
     def is_responsive(self, mesh: Mesh, node: str) -> bool:
         """Return whether `node` answers promptly. It is probed for as long as the caller keeps asking.

@@ -81,6 +81,7 @@ class Contest:
     def received(self, count: int) -> None:
         """Record that `count` bytes have arrived from peers."""
         self._peer_bytes += count
+        self._has_been_in_room()
 
     async def yield_to_hedge(self) -> None:
         """Prepare for the peers' side to use the upstream itself. Cancel that side if the hedge already does."""
