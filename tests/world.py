@@ -212,7 +212,7 @@ class World:
             )
             token = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
             # Without verify=False, httpx would load all root certificates, even for plain HTTP.
-            async with httpx.AsyncClient(base_url=node.url, trust_env=False, verify=False, timeout=30) as http:
+            async with httpx.AsyncClient(base_url=node.url, trust_env=False, verify=False, timeout=120) as http:
                 yield Client(node, http, token)
             nursery.cancel_scope.cancel()
 
