@@ -65,6 +65,7 @@ async def test_machine_that_joined_during_a_removal_waits_until_it_is_approved(c
     cy = await start(cluster, "cy")
     await join(cy, text, bob)
     await wait_members(cy)
+    await wait_until(lambda: sync(bob).document.current.name(cy.node_id) == "cy")
     await stop(cluster, bob, cy)
     ann = await start(cluster, "ann")
     await remove(ann, "eve")
