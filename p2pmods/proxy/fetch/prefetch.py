@@ -189,13 +189,14 @@ class Prefetcher:
 
         While peers deliver its files, they send the records along.
         """
-        if plan.last_source is SourceKind.PEER or (plan.last_source is None and self._has_peers(key)):
-            return
         is_expected = plan.intent.queries_versions and plan.request_h1(key) is None
-        if is_expected and self._privacy.may_tell_peers(key.module.path):
+        if is_expected and self._privacy.may_tell_peers(key.module.path) and not self._expects_peers(plan, key):
             self._prover.store_record(key)
 
-    def _has_peers(self, key: FileKey) -> bool:
+    def _expects_peers(self, plan: PrefetchPlan, key: FileKey) -> bool:
+        """Return whether a peer will probably deliver the file."""
+        if plan.last_source is not None:
+            return plan.last_source is SourceKind.PEER
         return self._peers is not None and bool(self._peers.fetcher.directories(key.module.path))
 
     def _learn(self, plan: PrefetchPlan, result: FetchResult) -> None:
