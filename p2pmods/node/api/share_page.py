@@ -64,7 +64,7 @@ def export_commands(url: str, name: str = "GOPROXY") -> list[tuple[str, str]]:
     return [(shell, line.format(name=name, value=url)) for shell, line in _SHELLS]
 
 
-def instructions_page(url: str, toolchains: Iterable[str], *, has_binary: bool) -> Response:
+def instructions_page(url: str, toolchains: Iterable[str], *, has_binary: bool, user_agent: str = "") -> Response:
     """Return the page for the share at `url`. `toolchains` are names such as `go1.26.5`, newest last."""
     names, more = list(toolchains), ""
     if names:
