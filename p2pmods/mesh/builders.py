@@ -263,7 +263,8 @@ def build_transfer(inputs: MeshInputs, links: Links, membership: MembershipParts
     relay = ZipRelay(links, membership.introductions, policy, context.peer_files, sender, limits.upload)
 
     receive_rate = ReceiveRate(
-        limits.slow_peer if policy.is_public else replace(limits.slow_peer, limited_timeout=math.inf)
+        limits.slow_peer if policy.is_public else replace(limits.slow_peer, limited_timeout=math.inf),
+        lambda now: links.adaptive_timeout.factor(now=now),
     )
     piece_client = PieceClient(links, piece_lists.piece_sources, records, inputs.entropy, bans.ban, limits.download)
     return TransferParts(

@@ -7,7 +7,8 @@ Instead, each source has a time budget of 3 s, which runs down in real time:
 
 - Every 64 KiB that the node receives, from any transfer, restores one second.
 - While the node's own upstream is slower than that, any byte restores the whole budget.
-- Other transfers cannot keep a source alive for more than 15 s after its own last byte.
+- Other transfers cannot keep a source alive for more than 15 s after its own last byte. That limit grows with
+  the peers' latency, because a zip waits longer for its turn on overloaded machines.
 
 When the budget runs out, the source is too slow, unless a home gives a reason to keep waiting for it (see
 `SlowPeerDetector.extend_for_confirmed`). A transfer without a claim has no home to ask, so it starts with a budget of
@@ -18,8 +19,12 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from p2pmods.protocol.directory.lease import RENEW_INTERVAL
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,9 +60,11 @@ class ReceiveRate:
     """Tracks the bytes that a node receives across all of its transfers.
 
     This includes upstream downloads under a lease, because they can saturate the node's connection too.
+    `load_factor` returns how many times slower than usual the peers respond at a given time.
     """
 
-    def __init__(self, limits: SlowPeerLimits) -> None:
+    def __init__(self, limits: SlowPeerLimits, load_factor: Callable[[float], float] = lambda _now: 1.0) -> None:
+        self.load_factor = load_factor
         self.limits = self._normal_limits = limits
         self.total = 0
         self.last_byte_at = -math.inf  # when the last byte arrived from a peer
@@ -110,6 +117,7 @@ class SlowPeerDetector:
         self._rate = rate
         self._limits = limits = rate.limits
         self._budget = limits.budget if has_claim else limits.max_stall
+        self._max_stall = limits.max_stall
         self._counted = rate.total
         self._last_byte_at = now  # when this source's last byte arrived
         self._due = now + self._budget
@@ -134,7 +142,8 @@ class SlowPeerDetector:
         rate, limits = self._rate, self._limits
         count, self._counted = rate.total - self._counted, rate.total
         earned = math.inf if rate.is_uplink_slow(now=now) else count / limits.min_rate
-        latest = min(rate.last_byte_at + self._budget, self._last_byte_at + limits.max_stall)
+        self._max_stall = max(self._max_stall, limits.max_stall * rate.load_factor(now))
+        latest = min(rate.last_byte_at + self._budget, self._last_byte_at + self._max_stall)
         if self._due < rate.last_byte_at + self._budget == latest <= self._due + earned:
             self._behind_since = None
         self._due = max(self._due, min(self._due + earned, latest))
@@ -175,7 +184,7 @@ class SlowPeerDetector:
         self._was_slow = True
         if self._follows_slow or self._rate.is_uplink_slow(now=now):
             return self.extend_for_limited(0, now=now)
-        return self._extend_until(now, min(now + limits.extension, self._behind_since + limits.max_stall))
+        return self._extend_until(now, min(now + limits.extension, self._behind_since + self._max_stall))
 
     def extend_while_receiving(self, *, now: float) -> bool:
         """Extend the wait while any transfer is receiving data, and return whether it was extended.
