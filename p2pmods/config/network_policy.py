@@ -29,6 +29,7 @@ class Purpose(Enum):
     TEAMMATE_COMMAND = auto()  # sending a teammate metadata, or a zip for which its command has no other source
     UPLOAD = auto()  # any other upload to a peer
     FETCH_FOR_PEER = auto()  # downloading metadata as a peer's home
+    FETCH_FOR_GUEST = auto()  # a download that a guest of `p2pmods share` has requested
     PREFETCH = auto()  # downloading modules that a running command will probably request
     PREFETCH_COMPILED = auto()  # the same for compiled packages, which are not written to the store
     COPY = auto()  # replicating this machine's projects and those of peers
@@ -51,6 +52,7 @@ _RULES: Final = {
     Purpose.TEAMMATE_COMMAND:  (_DENY,  _OPT_IN, _ALLOW,      _ALLOW),
     Purpose.UPLOAD:            (_DENY,  _OPT_IN, _OPT_IN,     _ALLOW),
     Purpose.FETCH_FOR_PEER:    (_DENY,  _DENY,   _OPT_IN,     _ALLOW),
+    Purpose.FETCH_FOR_GUEST:   (_ALLOW, _DENY,   _ALLOW,      _DENY),
     Purpose.PREFETCH:          (_ALLOW, _DENY,   _ALLOW,      _DENY),
     Purpose.PREFETCH_COMPILED: (_ALLOW, _DENY,   _ALLOW,      _ALLOW),
     Purpose.COPY:              (_DENY,  _DENY,   _OPT_IN,     _DENY),

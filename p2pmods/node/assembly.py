@@ -82,6 +82,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     # A cycle: the servers answer with the status report, which describes them.
     control.commands.https_report = partial(_https_report, api)
     control.status.docker = api.server.docker
+    control.status.share = api.share
     return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, replication, sharing, control, api)
 
 

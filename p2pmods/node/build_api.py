@@ -27,12 +27,15 @@ from p2pmods.node.api.bulk_fetch import BulkFetch
 from p2pmods.node.api.control import ControlApi
 from p2pmods.node.api.dashboard import DashboardKeys
 from p2pmods.node.api.endpoints.services import NodeServices
+from p2pmods.node.api.guest_uplink import GuestUplink
+from p2pmods.node.api.guests import Guests
 from p2pmods.node.api.metrics import Metrics
 from p2pmods.node.api.module_proxy import ModuleProxyApi
 from p2pmods.node.api.probes import Probes, is_probe, is_probe_by_address
 from p2pmods.node.api.public_modules import PublicModulesApi
 from p2pmods.node.api.publishing import PublishApi
 from p2pmods.node.api.response_counts import ResponseCounts
+from p2pmods.node.api.share import Share
 from p2pmods.node.api.sumdb import SumdbApi
 from p2pmods.node.docker_listener import DockerListener
 from p2pmods.node.http_servers import Https, HttpServers
@@ -57,6 +60,7 @@ class ApiParts:
 
     server: HttpServers
     build_watcher: BuildWatcher
+    share: Share | None  # the server of `p2pmods share`; None with GOSUMDB=off
 
 
 def build_api(
@@ -82,6 +86,21 @@ def build_api(
         sharing.build_cache, control.go_sessions, core.privacy, own_addresses, context.environ
     )
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
+    sumdb_api = SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, privacy=core.privacy)
+    public_modules = PublicModulesApi(
+        module_proxy,
+        sumdb_api,
+        fetch.version_lists,
+        context.store,
+        sumdb.client,
+        ingest.prover,
+        fetch.failures,
+        upstream.client,
+        local_files=fetch.local_files,
+        cooldown=fetch.cooldown,
+        privacy=core.privacy,
+    )
+    share = _build_share(context, core, upstream, sumdb, ingest, fetch, public_modules)
     services = NodeServices(
         config=config,
         url=context.url,
@@ -97,11 +116,11 @@ def build_api(
         build_cache=sharing.build_cache,
         build_watcher=build_watcher,
         dashboard_keys=DashboardKeys(time.monotonic, context.limits.api),
-        share=sharing.share,
+        share=share,
         bulk_fetch=partial(BulkFetch, module_proxy, core.privacy, core.foreground, context.background),
     )
     control_api = ControlApi(services, probes, context.control_token)
-    build_app = _app_builder(context, core, upstream, sumdb, ingest, fetch, control, module_proxy, control_api)
+    build_app = _app_builder(context, core, control, module_proxy, sumdb_api, public_modules, control_api)
     access_log = None if config.access_log is None else AccessLog(config.access_log)
     certificate = None if config.tls_cert is None else ServerCertificate(config.tls_cert, config.tls_key)
     # Each listener has its own share of the file descriptors, so that remote clients cannot starve local ones.
@@ -134,7 +153,9 @@ def build_api(
         access_log=access_log,
     )
     return ApiParts(
-        server=HttpServers(servers["http"][0], https, docker, probes, access_log), build_watcher=build_watcher
+        server=HttpServers(servers["http"][0], https, docker, probes, access_log),
+        build_watcher=build_watcher,
+        share=share,
     )
 
 
@@ -156,36 +177,40 @@ def _build_module_proxy(
     )
 
 
-def _app_builder(
+def _build_share(
     context: NodeContext,
     core: CoreParts,
     upstream: UpstreamParts,
     sumdb: SumdbParts,
     ingest: IngestParts,
     fetch: FetchParts,
+    public_modules: PublicModulesApi,
+) -> Share | None:
+    setting, limits = context.config.sumdb, context.limits.api
+    if setting is None:
+        return None
+
+    def new_guests() -> Guests:
+        uplink = GuestUplink(upstream.client, setting, core.network, ingest.disk_limiter.room, limits)
+        return Guests(
+            public_modules, uplink, sumdb.client, fetch.local_files, fetch.block_check, core.privacy, limits
+        )
+
+    server_limits = open_files.share_server_limits(ingest.max_open_files // 2)
+    return Share(new_guests, sumdb.client, context.background, core.key.node_id, limits, server_limits)
+
+
+def _app_builder(
+    context: NodeContext,
+    core: CoreParts,
     control: ControlParts,
     module_proxy: ModuleProxyApi,
+    sumdb_api: SumdbApi,
+    public_modules: PublicModulesApi,
     control_api: ControlApi,
 ) -> Callable[[Listener], App]:
     """Return a function that builds the application of one listener."""
     config, privacy = context.config, core.privacy
-    sumdb_api = SumdbApi(
-        sumdb.client,
-        frozenset({sumdb.client.name}),
-        fetch.failures,
-        privacy=privacy,
-    )
-    public_modules = PublicModulesApi(
-        module_proxy,
-        sumdb_api,
-        fetch.version_lists,
-        context.store,
-        sumdb.client,
-        ingest.prover,
-        fetch.failures,
-        upstream.client,
-        privacy=privacy,
-    )
     authenticator = Authenticator(
         tokens_path(config.data, config.tokens_file),
         context.store.audit,

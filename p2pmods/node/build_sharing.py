@@ -11,11 +11,10 @@ from p2pmods.builds.buildcache.service import BuildCache
 from p2pmods.builds.projects.build_processes import caches_in_use
 from p2pmods.builds.projects.location import UNKNOWN
 from p2pmods.builds.replication.audience import Audience
-from p2pmods.node.api.share import Share
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
-from p2pmods.proxy.sharing.shared_files import SharedFiles, public_files
+from p2pmods.proxy.sharing.shared_files import SharedFiles
 from p2pmods.proxy.sharing.withdrawal_reports import WithdrawalReports
 
 if TYPE_CHECKING:
@@ -40,7 +39,6 @@ class SharingParts:
     """The result of `build_sharing`. The meshes themselves are in `CoreParts.swarms`."""
 
     build_cache: BuildCache
-    share: Share | None  # the server of `p2pmods share`; None with GOSUMDB=off
     bucket_writer: BucketWriter | None  # None unless the node writes to a bucket
     bucket_report: Callable[[], BucketReport | None]  # returns None if there is no bucket
 
@@ -68,7 +66,7 @@ def build_sharing(
     fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal
     bucket_report = partial(_bucket_report, context.config, reader, writer)
     if peer_sumdb is None:
-        return SharingParts(build_cache=build_cache, share=None, bucket_writer=writer, bucket_report=bucket_report)
+        return SharingParts(build_cache=build_cache, bucket_writer=writer, bucket_report=bucket_report)
     if fetch.peers is not None:
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
@@ -90,9 +88,7 @@ def build_sharing(
         swarms.build(parts, replication.seed_queue)
         upstream.client.on_suspicion(partial(_check_teammates, swarms))
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
-    files = public_files(store, peer_sumdb, core.privacy, fetch.local_files, fetch.fetcher, signer)
-    share = Share(files, fetch.block_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
-    return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer, bucket_report=bucket_report)
+    return SharingParts(build_cache=build_cache, bucket_writer=writer, bucket_report=bucket_report)
 
 
 def _check_teammates(swarms: Swarms) -> None:

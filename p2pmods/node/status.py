@@ -18,6 +18,7 @@ from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 if TYPE_CHECKING:
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.projects.go_sessions import GoSessions
+    from p2pmods.node.api.share import Share
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
@@ -41,10 +42,11 @@ class StatusReporter:
     sharing: SharingParts
     go_sessions: GoSessions
     docker: DockerListener | None = None  # set once the servers are built
+    share: Share | None = None  # likewise
 
     def report(self, commands: StoreCommands) -> StatusReport:
         """Return the status of the store, completed with the fields that only a running node knows."""
-        config, core, share = self.context.config, self.core, self.sharing.share
+        config, core, share = self.context.config, self.core, self.share
         upstream, sumdb = self.upstream.client.statistics(), self.sumdb.client.statistics()
         peers = core.swarms.commands.peers()
         failures = self.fetch.failures.recent(partial(is_now_cached, self.fetch.local_files))

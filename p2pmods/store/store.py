@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import Mark, MarkState
@@ -239,8 +240,12 @@ class Store:
             raise trio.WouldBlock  # The file has changed, or a crash prevented its row from being written.
         if row.synthesized:
             return None
-        self._requested[key] = self._core.clock()
+        self._record_request(key)
         return row
+
+    def _record_request(self, key: FileKey) -> None:
+        if not is_for_guest():
+            self._requested[key] = self._core.clock()
 
     async def get(self, key: FileKey) -> StoredFile | None:
         """Return the file, verifying it again in a worker thread if its status has changed.
@@ -254,7 +259,7 @@ class Store:
         except trio.WouldBlock:
             stored = await trio.to_thread.run_sync(self._verify_or_none, key, limiter=self._limiter)
             if stored is not None:
-                self._requested[key] = self._core.clock()
+                self._record_request(key)
         else:
             if stored is not None:
                 await trio.lowlevel.checkpoint()

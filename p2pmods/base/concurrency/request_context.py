@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import math
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -46,6 +47,20 @@ class WaitingClients(Protocol):
         """Whether any client is blocked on the work."""
 
 
+@dataclass(slots=True, eq=False)
+class GuestBudget:
+    """What the guests of one `p2pmods share` may download from the upstream, and what they have downloaded."""
+
+    max_bytes: float
+    max_requests: int
+    bytes: int = 0
+    requests: int = 0
+
+    @property
+    def is_spent(self) -> bool:
+        return self.bytes >= self.max_bytes or self.requests > self.max_requests
+
+
 class RequestContext(NamedTuple):
     """The properties of the request that a task is working for.
 
@@ -64,6 +79,7 @@ class RequestContext(NamedTuple):
     client_env: weakref.ref[ClientEnv] | None = None
     command: CommandRequest | None = None  # set if the private patterns of the requesting command are known
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
+    guests: GuestBudget | None = None  # see `is_for_guest`
 
     def client_env_for(self, path: str) -> ClientEnv | None:
         """Return the client's environment if module `path` is private to that client, else None."""
@@ -77,11 +93,11 @@ class RequestContext(NamedTuple):
         shares work only with its own kind. `path` is the module that the work downloads with the client's
         credentials, if any. A private module is not shared between clients, so that one client never gets another's
         "access denied". The same goes for a client that may not use version control, and for a command whose
-        private patterns treat the module differently.
+        private patterns treat the module differently. Guests share work only with each other.
         """
         rights = None if path is None else (self.client_env_for(path), self.may_use_vcs)
         privacy = None if self.command is None else self.command.sharing_key
-        return self.is_offline, self.fail_fast_timeout, self.may_prompt, rights, privacy
+        return self.is_offline, self.fail_fast_timeout, self.may_prompt, rights, privacy, self.guests
 
 
 _DEFAULT: Final = RequestContext()
@@ -124,6 +140,14 @@ def offline_command(is_offline: bool) -> AbstractContextManager[None]:
 def is_command_offline() -> bool:
     """Return whether the calling task serves a command that was run with `--offline`."""
     return _current.get().is_offline
+
+
+def is_for_guest() -> bool:
+    """Return whether the calling task serves a guest of `p2pmods share`.
+
+    Such work gets none of this user's credentials, and does not count as this user's own use.
+    """
+    return _current.get().guests is not None
 
 
 def version_control(*, is_allowed: bool) -> AbstractContextManager[None]:

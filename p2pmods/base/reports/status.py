@@ -166,6 +166,10 @@ class ShareReport(TypedDict):
     urls: list[str]
     line: str  # the shell command that guests run
     clients: list[GuestReport]  # the most recent one last
+    # Older nodes omit the remaining keys.
+    downloaded: NotRequired[int]  # bytes from the upstream for guests
+    missing: NotRequired[list[str]]  # the targets of `p2pmods get` that guests lacked
+    cached_only: NotRequired[str | None]  # why the node does not download for guests
 
 
 class SavedReport(TypedDict):

@@ -193,7 +193,7 @@ class GoSessions:
             client = self._clients[endpoints] = Client(
                 token_access, access, trio.current_time() + self._limits.identify_grace
             )
-            self._nursery.start_soon(self._identify_client, endpoints, client, provisional, _may_be_go(request))
+            self._nursery.start_soon(self._identify_client, endpoints, client, provisional, may_be_go(request))
         with trio.move_on_at(client.grace_deadline):
             await client.identified.wait()
         if not client.identified.is_set() and (token_access.session is not None or not is_same_for_all()):
@@ -217,7 +217,7 @@ class GoSessions:
             return access.session.falls_back
         # An earlier release saved the URL without the mark, and a `go` that cannot be inspected probably uses it.
         saved = piped_urls(self.saved_settings.get("GOPROXY"), request.endpoints.server)
-        return _may_be_go(request) and any(not url.endswith(FALLBACK_MARK) for url in saved)
+        return may_be_go(request) and any(not url.endswith(FALLBACK_MARK) for url in saved)
 
     async def _identify_client(
         self, endpoints: SocketEndpoints, client: Client, provisional: Session, may_be_go: bool
@@ -499,7 +499,7 @@ def obstacle_advice(obstacle: Obstacle) -> str:
     return f"log in again instead of changing the group, or {launch}" if obstacle is Obstacle.GROUP else launch
 
 
-def _may_be_go(request: Request) -> bool:
+def may_be_go(request: Request) -> bool:
     return request.headers.get("user-agent", "").startswith(_GO_USER_AGENTS)
 
 

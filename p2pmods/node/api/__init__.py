@@ -8,8 +8,8 @@ Start with `app.py`, which checks each request and dispatches it:
 - `control.py` and `endpoints/` serve the `p2pmods` commands and the dashboard (`dashboard.py`, `static/`).
   `bulk_fetch.py` downloads for `p2pmods get`. What the commands do is implemented, without HTTP, in
   `p2pmods.node.control`.
-- `publishing.py` accepts uploads, `metrics.py` serves Prometheus, and `share.py` and `share_page.py` serve the guests
-  of `p2pmods share`.
+- `publishing.py` accepts uploads, and `metrics.py` serves Prometheus.
+- `share.py` is the listener of `p2pmods share`, and `guests.py` passes its requests to `public_modules.py`.
 
 `p2pmods.builds.projects` identifies the local commands that send these requests.
 """

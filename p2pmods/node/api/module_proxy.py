@@ -227,6 +227,8 @@ class ModuleProxyApi:
                 except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
                     result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
                     response = self._file_response(result, target)
+                if access.is_guest:
+                    return response
                 self._failures.record_success(str(key))
                 self._record_served(result, access.session, client, pinned=pinned)
                 self._audit(result, access)

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import version_control
+from p2pmods.base.concurrency.request_context import offline_command, version_control
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.errors import (
     InvalidVersion,
@@ -37,18 +37,21 @@ from p2pmods.base.errors import (
     Unavailable,
 )
 from p2pmods.base.httpd.message import Response, text
-from p2pmods.go.gomod.info import parse_info
+from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import module_path_prefixes
-from p2pmods.go.gomod.version_list import latest, parse_list, sort_versions
+from p2pmods.go.gomod.version_list import format_list, latest, parse_list, sort_versions
 from p2pmods.node.api.authentication import NETRC_HINT, unauthorized
 from p2pmods.node.api.module_proxy_responses import NO_STORE, failure_response, listing_response
 from p2pmods.node.api.routes import FileRoute, ListRoute, QueryRoute, SumdbRoute, module_path
 from p2pmods.node.api.sumdb import parse_lookup_name
+from p2pmods.proxy.fetch.cache_contents import LocalFiles, listed_kind
 from p2pmods.proxy.fetch.prefetch import SESSIONLESS_PLAN_TTL
 from p2pmods.proxy.fetch.prefetch_plan import MAX_PLANNED, PrefetchPlan
 from p2pmods.proxy.fetch.version_lists import VersionResponse
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.sources.sumdb_client.upstream_source import NoSource
+from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -58,6 +61,7 @@ if TYPE_CHECKING:
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.node.api.sumdb import SumdbApi
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
+    from p2pmods.proxy.fetch.version_cooldown import Cooldown
     from p2pmods.proxy.fetch.version_lists import VersionLists
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.prover import Prover
@@ -88,8 +92,12 @@ class PublicModulesApi:
         failures: RecentFailures,
         upstream: Upstream,
         *,
+        local_files: LocalFiles,
+        cooldown: Cooldown,
         privacy: Privacy,
     ) -> None:
+        self._local_files = local_files
+        self._cooldown = cooldown
         self._module_proxy = module_proxy
         self._sumdb_api = sumdb_api
         self._version_lists = version_lists
@@ -100,9 +108,9 @@ class PublicModulesApi:
         self._upstream = upstream
         self._privacy = privacy
         self._has_no_sumdb = sumdb.statistics().state == "off"
-        # Prefetch plans and their expiry, by whether their clients are anonymous. A prefetch has the rights of the
-        # request that triggers it, so anonymous clients must not add files to the plan of any others.
-        self._plans: dict[bool, tuple[PrefetchPlan, float]] = {}
+        # Prefetch plans and their expiry, by whether their clients are anonymous and guests. A prefetch has the
+        # rights of the request that triggers it, so clients with different rights must not share a plan.
+        self._plans: dict[tuple[bool, bool], tuple[PrefetchPlan, float]] = {}
 
     def is_public_file(self, result: FetchResult) -> bool:
         """Report whether the file is known to be public. Never waits."""
@@ -134,6 +142,8 @@ class PublicModulesApi:
                     if path is not None and not await self._proof(_looked_up(endpoint), cached_only):
                         return _not_found(access)
                     return await self._sumdb_api.respond(route, access, cached_only=cached_only)
+                case ListRoute() | QueryRoute(_, None) if cached_only and access.is_guest:
+                    return await self._usable_listing(route, access)
                 case _:
                     has_proxy = any(step.kind == "url" for step in self._upstream.steps)
                     with version_control(is_allowed=access.token_name is not None and not has_proxy):
@@ -164,19 +174,19 @@ class PublicModulesApi:
                 cached_only=cached_only,
                 client=client,
                 target=target,
-                plan=self._plan(is_anonymous),
+                plan=self._plan((is_anonymous, access.is_guest)),
                 recorded_h1=h1 or None,
                 falls_back=falls_back,
             )
 
-    def _plan(self, is_anonymous: bool) -> PrefetchPlan:
+    def _plan(self, rights: tuple[bool, bool]) -> PrefetchPlan:
         """Return a plan like `Prefetcher.sessionless_plan`, which also prefetches the records."""
-        plan, expiry = self._plans.get(is_anonymous, (None, -math.inf))
+        plan, expiry = self._plans.get(rights, (None, -math.inf))
         if plan is None or trio.current_time() > expiry or len(plan.requested) >= MAX_PLANNED:
             plan = PrefetchPlan(on_fetched=self._prefetch_record)
             plan.expect(())
             plan.head_start_over.set()
-        self._plans[is_anonymous] = plan, trio.current_time() + SESSIONLESS_PLAN_TTL
+        self._plans[rights] = plan, trio.current_time() + SESSIONLESS_PLAN_TTL
         return plan
 
     def _prefetch_record(self, result: FetchResult) -> None:
@@ -184,8 +194,12 @@ class PublicModulesApi:
 
     async def _proof(self, module: ModuleVersion, cached_only: bool) -> Proof | None:
         """Return the version's record, or None if it has none. Raises FetchFailed if that cannot be determined."""
-        if (proof := self._sumdb.cached_proof(module)) is not None or cached_only:
+        if (proof := self._sumdb.cached_proof(module)) is not None:
             return proof
+        if cached_only:  # Go's module cache may have the record.
+            with offline_command(is_offline=True), suppress(SourceError, SumdbError):
+                return await self._sumdb.prove_from(module, NoSource(self._sumdb.name))
+            return None
         try:
             return await self._prover.start(module).wait()
         except NotFound:
@@ -193,6 +207,27 @@ class PublicModulesApi:
         except (SourceError, SumdbError) as error:
             cause = Unavailable(self._sumdb.name, str(error))
             raise FetchFailed(str(module), FailureVerdict.UNAVAILABLE, [cause]) from error
+
+    async def usable_versions(self, path: str) -> list[str]:
+        """Return the cached public versions that have a zip, or else those that have a go.mod. Raises StoreError.
+
+        A guest cannot wait for the upstream to return, so `@latest` must choose a version that it can build.
+        """
+        kinds = await trio.to_thread.run_sync(self._local_files.kinds_by_version, path)
+        cached = sort_versions(version for version in kinds if listed_kind(path) in kinds[version])
+        public = [version for version in cached if await self._proof(ModuleVersion(path, version), cached_only=True)]
+        without_zip = {version for version in public if FileKind.ZIP not in kinds[version]}
+        return await self._cooldown.without(path, public, without_zip) or public
+
+    async def _usable_listing(self, route: ListRoute | QueryRoute, access: Access) -> Response:
+        versions = await self.usable_versions(route.path)
+        if (newest := latest(versions)) is None:
+            return _not_found(access)
+        if isinstance(route, ListRoute):
+            body, content_type = format_list(versions), "text/plain; charset=utf-8"
+        else:
+            body, content_type = format_info(synthesize_info(ModuleVersion(route.path, newest))), "application/json"
+        return listing_response(VersionResponse(body, SourceKind.STORE), content_type)
 
     async def _versions(self, route: ListRoute | QueryRoute, access: Access, cached_only: bool) -> Response:
         """Respond to a list or query. Raises FetchFailed."""
@@ -273,16 +308,17 @@ class PublicModulesApi:
         failure = error if isinstance(error, FetchFailed) else None
         if cached_only or (failure is not None and failure.verdict is FailureVerdict.NOT_FOUND):
             return _not_found(access)
-        if not isinstance(route, SumdbRoute) and await self._is_public_package(route):
+        if not isinstance(route, SumdbRoute) and await self.is_public_package(route):
             return _not_found(access)
         if failure is not None:
             self._failures.count(failure)
-            if failure.verdict is FailureVerdict.REFUSED:
+            # A guest is refused by any upstream that needs this user's credentials.
+            if failure.verdict is FailureVerdict.REFUSED and not access.is_guest:
                 return text(403, "p2pmods: this server or its upstream refuses the request", [NO_STORE])
         message = "p2pmods: the upstream or the checksum database is temporarily unavailable\nhint: try again later"
         return text(503, message, [NO_STORE])
 
-    async def _is_public_package(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
+    async def is_public_package(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
         """Report whether the path is a directory in a cached public module. A 503 would end `go`'s search for it."""
         if not await self._module_proxy.is_package_path(route):
             return False

@@ -16,6 +16,7 @@ from p2pmods.base.errors import (
 )
 from p2pmods.base.httpd.message import Response, text
 from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_version
+from p2pmods.go.sumdb.records import format_lookup, parse_lookup
 from p2pmods.go.sumdb.tiles import parse_tile_path
 from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, failure_response
 from p2pmods.protocol.wire.sumdb_messages import AskTile, TileBytes
@@ -105,7 +106,19 @@ class SumdbApi:
             if not is_allowed(module.path):
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
-            return await sumdb.lookup(module)
+            response = await sumdb.lookup(module)
+        return _with_oldest_head(sumdb, response) if access.is_guest else response
+
+
+def _with_oldest_head(sumdb: SumdbClient, response: bytes) -> bytes:
+    """Return a lookup response with the oldest tree head that includes its record.
+
+    A guest's `go` that already knows a newer head can link the two with its own tiles and those cached here. Given
+    the newest head, it would request tiles that were not yet full, or that end at a record that this node never
+    looked up.
+    """
+    record, _ = parse_lookup(response)
+    return format_lookup(record, sumdb.oldest_head(record.id))
 
 
 def _failure_name(sumdb: SumdbClient, endpoint: str) -> str:

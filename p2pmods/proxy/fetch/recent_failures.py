@@ -1,7 +1,7 @@
 """Remembers the most recent failed requests, and the version queries that got an old answer, for `p2pmods status`.
 
 If GOPROXY contains a `|`, `go` prints only the last proxy's error, so the user may never see this node's. A failure
-is forgotten when the same request succeeds.
+is forgotten when the same request succeeds. The requests of guests are left out, because `share` reports those.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import NotFound, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.proxy.fetch.probe_failure_filter import enclosing_infos, find_probes, may_be_probe
@@ -67,12 +68,14 @@ class RecentFailures:
 
     def count(self, failed: FetchFailed) -> None:
         """Count and log an error response. "Not found" is ignored, because `go` probes for modules all the time."""
-        if failed.verdict in self.totals:
+        if failed.verdict in self.totals and not is_for_guest():
             self.totals[failed.verdict] += 1
             self._log.failed(failed.summary or "; ".join(map(str, failed.tried)), request=failed.name)
 
     def add(self, failed: FetchFailed) -> None:
         """Record a failure. Only the newest for each name is kept, because `go` repeats its requests."""
+        if is_for_guest():
+            return
         tried = tuple((error.source, error.reason) for error in failed.tried)
         for old in [failure for failure in self._failures if failure.name == failed.name]:
             self._failures.remove(old)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context, is_command_offline, last_resort
+from p2pmods.base.concurrency.request_context import current_context, is_command_offline, is_for_guest, last_resort
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client, until_client_waits
@@ -566,9 +566,9 @@ class Search:
             )
         except SourceError as error:
             self._upstream_error = error
-            # Nobody uses a version that is only a guess, so its refusal is no reason for an alarm.
+            # This user needs neither a guess nor a guest's choice, so their refusal is no reason for an alarm.
             is_guess = self._h1 is None and not current_context().may_use_vcs and not has_waiting_client()
-            if isinstance(error, PolicyRefusal) and not is_guess:
+            if isinstance(error, PolicyRefusal) and not (is_guess or is_for_guest()):
                 await sources.block_check.record_refusal(key, error)
             raise
 

@@ -185,10 +185,6 @@ class PeerSumdbClient:
         refused.fail(SumdbError(f"{self.name}: too many lookups on behalf of peers"))
         return refused
 
-    async def tile(self, path: str) -> bytes:
-        """Return a tile like `SumdbClient.tile`, but request it anonymously and cache it only in memory."""
-        return await (await self._current_client()).tile(path)
-
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
         """Verify a peer's record like `SumdbClient.receive`, but cache it only in memory."""
         return self.cached_proof(module) or await (await self._current_client()).receive(module, bundle, node_id)

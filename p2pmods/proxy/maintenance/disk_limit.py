@@ -9,6 +9,7 @@ they were used recently. Zips that are still queued for it are evicted only to g
 
 from __future__ import annotations
 
+import math
 import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -20,6 +21,7 @@ from p2pmods.base.concurrency.backoff import Backoff, Retry
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
 from p2pmods.store.eviction_and_withdrawal import (
+    HIGH_WATER,
     TEAM_WATER,
     Demand,
     bytes_to_evict,
@@ -119,6 +121,11 @@ class DiskLimiter:
         ):
             return None
         return f"the cache is near its disk_limit ({used_bytes / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
+
+    async def room(self) -> float:
+        """Return the bytes that the store can gain before eviction begins. Raises StoreError."""
+        limit = self._limit()
+        return math.inf if limit is None else limit * HIGH_WATER - await self._used_bytes(limit)
 
     def mark_peer_only(self, key: FileKey) -> None:
         """Record that a stored zip was fetched only for peers.

@@ -14,10 +14,9 @@ import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.config.network_policy import Purpose
-from p2pmods.go.gomod.info import format_info, shared_info, synthesize_info
+from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.version_list import sort_versions
-from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.sender import OpenFile
 from p2pmods.protocol.transfer.messages import MAX_METADATA, GetMetadata, MetadataBody, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
@@ -26,7 +25,7 @@ from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.fetch_result import FetchResult
@@ -195,20 +194,6 @@ class SharedFiles:
                 return None
             return opened.read(0, opened.size)
 
-    def info(self, module: ModuleVersion) -> bytes | None:
-        """Return the shared part of an `.info`, or None if neither the `.mod` nor the zip may be uploaded.
-
-        Its content cannot be verified.
-        """
-        files = [
-            stored
-            for kind in (FileKind.MOD, FileKind.ZIP)
-            for stored in self._store.indexed_copies(FileKey(module, kind))
-        ]
-        if not any(map(self._policy.may_upload, files)):
-            return None
-        return self._info(module) or format_info(synthesize_info(module))
-
     def _info(self, module: ModuleVersion) -> bytes | None:
         key = FileKey(module, FileKind.INFO)
         data = self._read_metadata(key)
@@ -245,19 +230,6 @@ class SharedFiles:
         proof = self._sumdb.cached_proof(result.key.module)
         h1 = None if proof is None else {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(result.key.kind)
         return h1 is not None and h1 == result.h1
-
-
-def public_files(
-    store: Store,
-    sumdb: PeerSumdbClient,
-    privacy: Privacy,
-    local_files: LocalFiles,
-    fetcher: Fetcher,
-    manifest_signer: ManifestSigner,
-) -> SharedFiles:
-    """Return the files that anyone may download, regardless of what this node's meshes currently share."""
-    policy = SharingPolicy(sumdb.name, privacy, is_public=True)
-    return SharedFiles(store, sumdb, policy, local_files, fetcher, manifest_signer)
 
 
 def _open_result(result: FetchResult) -> OpenFile:

@@ -203,7 +203,6 @@ class CachingSumdbClient:
         self._log.alarm = self._log.alarm or alarm
 
     async def sync_with_go(self) -> None:
-        """Merge the local `go` command's tree head into the log. On failure, `statistics().problem` says why."""
         await self._heads.sync_with_go()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

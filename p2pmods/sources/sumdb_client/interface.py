@@ -106,6 +106,9 @@ class SumdbClient(Protocol):
         Falls back to the current head, and returns b"" if there is no head at all.
         """
 
+    async def sync_with_go(self) -> None:
+        """Merge the local `go` command's tree head into the log. On failure, `statistics().problem` says why."""
+
     def tree_state(self) -> tuple[int, int]:
         """Return the current head's size and how many tile levels may be incomplete, for an AskRecord message."""
 
@@ -157,6 +160,9 @@ class NoSumdb:
 
     def oldest_head(self, record: int) -> bytes:
         return b""
+
+    async def sync_with_go(self) -> None:
+        pass
 
     async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:
         return PeerHeadResult.LATER

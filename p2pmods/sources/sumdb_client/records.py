@@ -95,12 +95,12 @@ class RecordCache:
         return await self._singleflight.get(module, lambda: self._fetch(module))
 
     async def get_from(self, module: ModuleVersion, source: LogSource) -> ProvenRecord:
-        """Return the record, fetching it from `source` if it is not cached."""
+        """Return the record, fetching it from `source` unless the node or the `go` command has cached it."""
         cached = self.cached(module)
         if cached is not None:
             return cached
         self._log.raise_if_frozen()
-        return await self._from_source(module, source)
+        return await self._fetch_with(module, source)
 
     async def count_stored(self) -> None:
         """Count the lookup responses on disk. Called once, at startup."""

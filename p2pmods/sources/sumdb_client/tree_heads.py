@@ -99,7 +99,7 @@ class TreeHeads:
         """Store `head`, which arrived with `record`, unless an older stored head contains the record.
 
         Fetches nothing, and does nothing once `max_stored_heads` is reached. `p2pmods share` needs old heads;
-        `p2pmods/node/api/share.py` explains why.
+        `p2pmods/node/api/sumdb.py` explains why.
         """
         oldest = self._log.oldest_with(record)
         if (

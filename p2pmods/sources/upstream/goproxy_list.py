@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_fail_fast
+from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_fail_fast, is_for_guest
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import FileKey, escape_path, escape_version, unescape_path
@@ -116,6 +116,7 @@ class _Clients(NamedTuple):
     policy: PolicyClient
     sumdb: SumdbAccess
     anonymous_sumdb: SumdbAccess
+    guest_sumdb: SumdbAccess  # Without credentials, the route to the database may differ.
 
 
 class Upstream:
@@ -156,6 +157,7 @@ class Upstream:
             PolicyClient(self._client, steps),
             SumdbAccess(steps, self._get, self.reachability),
             SumdbAccess(steps, partial(self._get, anonymous=True), self.reachability),
+            SumdbAccess(steps, self._get, self.reachability),
         )
 
     def _clients_for(self, steps: tuple[ProxyStep, ...]) -> _Clients:
@@ -266,7 +268,8 @@ class Upstream:
             url = url or (None if route.uses_proxies else f"https://{name}")
         else:
             clients = self._clients_for(self.steps)
-        return await (clients.anonymous_sumdb if anonymous else clients.sumdb).fetch(name, endpoint, url)
+        for_client = clients.guest_sumdb if is_for_guest() else clients.sumdb
+        return await (clients.anonymous_sumdb if anonymous else for_client).fetch(name, endpoint, url)
 
     async def connect_early(self) -> None:
         """Open connections to the first proxy, because many requests are about to follow."""
@@ -509,7 +512,7 @@ class Upstream:
                 raise (
                     await self._clients.policy.classify_refusal(error, step.url, client_env) or error
                 ) from error.__cause__
-        elif anonymous:
+        elif anonymous or is_for_guest():
             raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
         else:
             await fetch_from_directory(step.redacted, path, kind, sink)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from contextlib import suppress
@@ -10,10 +11,12 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.commands.sharing.share_prefetch import prefetch
 from p2pmods.cli.options import with_default, with_settings
 from p2pmods.cli.terminal.output import echo, plural, size, table
+from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 
 if TYPE_CHECKING:
@@ -23,6 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
 
 POLL_INTERVAL: Final = 1.0  # Seconds between polls for new clients. Each poll also keeps the share open.
+TOTALS_INTERVAL: Final = 10.0  # Minimum seconds between two lines of totals.
 MAX_NAMED: Final = 3  # Maximum number of modules named for each client.
 
 
@@ -46,8 +50,8 @@ MAX_NAMED: Final = 3  # Maximum number of modules named for each client.
 )
 @with_settings
 def share(flags: Mapping[str, object], wanted: Sequence[str], systems: str, address: str | None) -> int:
-    """Serves the verified public modules and Go toolchains in your cache to the LAN over plain HTTP until you press
-    Ctrl-C, for example in a classroom. It prints the GOPROXY setting for the other machines.
+    """Serves verified public modules and Go toolchains to the LAN over plain HTTP until you press Ctrl-C, for example
+    in a classroom. Missing modules are downloaded once for everyone. It prints the address that students open.
 
     Examples:
       p2pmods share
@@ -59,7 +63,8 @@ def share(flags: Mapping[str, object], wanted: Sequence[str], systems: str, addr
         report = node.post("share", {"open": True, "address": address})
         assert report is not None  # The node has just opened the share.
         try:
-            _print_instructions(report, node.get("status")["held"]["unproven"])
+            _print_address("Sharing Go modules.", report)
+            echo("Press Ctrl-C to stop sharing.")
             report = _watch_clients(node, report)
         except KeyboardInterrupt:
             echo()
@@ -70,25 +75,38 @@ def share(flags: Mapping[str, object], wanted: Sequence[str], systems: str, addr
     return 0
 
 
-def _print_instructions(report: ShareReport, unproven: int | None) -> None:
+def _print_address(news: str, report: ShareReport) -> None:
     url, *others = report["urls"]
-    echo(f"Sharing this machine's verified modules. On the other machines, run:\n\n    {report['line']}\n")
-    echo(f"For Windows instructions and how to undo this, open {url}")
+    echo(f"{news} Students open this page and copy one line from it:\n\n  {url}\n")
+    echo(f"The line for Linux and macOS is:\n\n    {posix_line(url)}\n")
     for other in others:
         echo(f"Address on another network interface: {other}")
-    if unproven:
-        echo(f"warning: {plural(unproven, 'file')} will not be served until verified")
-    echo("Press Ctrl-C to stop sharing.")
+
+
+def _print_changes(before: ShareReport, report: ShareReport) -> None:
+    if report["urls"] != before["urls"]:
+        _print_address("This machine's address has changed.", report)
+    if (reason := report.get("cached_only")) != before.get("cached_only"):
+        echo(f"Serving only cached modules, because {reason}." if reason else "Downloading missing modules again.")
+    for target in report.get("missing", []):
+        if target not in before.get("missing", []):
+            echo(f"Students lacked a module. To add it, run `{suggest(f'get {target}')}`.")
+
+
+def _totals(report: ShareReport) -> str:
+    students = plural(len(report["clients"]), "student")
+    served = sum(client["bytes"] for client in report["clients"])
+    return f"{students}: {size(served)} served, {size(report.get('downloaded', 0))} downloaded"
 
 
 def _watch_clients(node: RunningNode, report: ShareReport) -> ShareReport:
-    """Announce each client when it starts to download. Return the last report once the node has closed the share."""
-    known: set[str] = set()
+    """Print what changes. Return the last report once the node has closed the share."""
+    _print_changes({**report, "cached_only": None}, report)
+    counted, counted_at = report["clients"], -math.inf
     while True:
-        for client in report["clients"]:
-            if client["address"] not in known:
-                known.add(client["address"])
-                echo(f"{client['address']} started downloading.")
+        if report["clients"] != counted and time.monotonic() >= counted_at + TOTALS_INTERVAL:
+            counted, counted_at = report["clients"], time.monotonic()
+            echo(_totals(report))
         sys.stdout.flush()
         time.sleep(POLL_INTERVAL)
         latest = node.post("share", {})
@@ -96,10 +114,15 @@ def _watch_clients(node: RunningNode, report: ShareReport) -> ShareReport:
             echo("Sharing stopped because this command was paused for too long (by Ctrl-Z or sleep).")
             echo("hint: run the command again to resume sharing")
             return report
+        _print_changes(report, latest)
         report = latest
 
 
 def _print_client_summary(report: ShareReport) -> None:
+    if missing := report.get("missing"):
+        echo(f"To add the modules that students lacked, run `{suggest('get ' + ' '.join(missing))}`.")
+    if report["clients"]:
+        echo(_totals(report))
     rows = []
     for client in report["clients"]:
         modules = client["modules"]

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import is_fail_fast
+from p2pmods.base.concurrency.request_context import current_context, is_fail_fast, is_for_guest
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
 from p2pmods.base.errors import printable
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
@@ -116,6 +116,19 @@ class UpstreamRequest:
     is_ranged: bool = False  # whether this attempt asks for a part of a zip, which a plain request can replace
     priority: ZipPriority | None = None  # set for the download of a zip
     has_data: bool = False  # whether any of the body has arrived in this attempt
+
+    @property
+    def is_chosen_by_others(self) -> bool:
+        """Whether a peer or a guest gets the response. A policy probe is the node's own check of a cached zip."""
+        return self.anonymous or (is_for_guest() and not isinstance(self.transfer, RangeProbe))
+
+    def charge_guests(self, *, requests: int = 0, size: int = 0) -> None:
+        """Count a download for guests against their budget. Raises UpstreamUnavailable once that is spent."""
+        if (budget := current_context().guests) is not None and self.is_chosen_by_others:
+            budget.requests += requests
+            budget.bytes += size
+            if budget.is_spent:
+                raise UpstreamUnavailable(self.url.name, "the download limit for guests is reached")
 
     def is_throttled(self, error: UpstreamFailed) -> bool:
         """Return whether the host may have throttled the request: it sent 429 or 503, or no response at all."""
@@ -273,12 +286,13 @@ class ProxyClient:
         goauth = self._goauth if client_env is None else client_env.goauth
         url = parse_request_url(base, path, {})
         host = self._host(url.authority)
-        if anonymous and not self.is_anonymous(base):
+        if (anonymous or is_for_guest()) and not self.is_anonymous(base):
             raise credentials_refusal(url)
         self._bases[url.authority] = base
         # Fail fast now, before waiting for a slot.
         _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
+        request.charge_guests(requests=1)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
                 await self._download_zip(request, base)
@@ -303,17 +317,18 @@ class ProxyClient:
         if anonymous and self.reachability.is_in_outage(url.authority):
             raise Unreachable(url.name, "unreachable")
         _raise_if_circuit_open(url, self.reachability.begin_attempt(url.authority, now=started))
-        if anonymous:
+        if request.is_chosen_by_others:
             check = partial(self._anonymity.check_not_internal, url)  # may have to resolve the name
             # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
             has_proxy = self._pool.proxy_for(url) is not None
             watchdog = self.host_checker.watchdog(url, is_peer_controlled=has_proxy)
             await _await_or_unresponsive(url, watchdog.watch(check))
-        elif credentials := await self._credentials(url, request.goauth):
+        is_own = not (anonymous or is_for_guest())
+        if is_own and (credentials := await self._credentials(url, request.goauth)):
             request.url = parse_request_url(base, request.path, credentials)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
-        request.may_renew_credentials = not anonymous and url.scheme == "https" and not parse_url(base).user
+        request.may_renew_credentials = is_own and url.scheme == "https" and not parse_url(base).user
         try:
             with suppress(BodyStarted):
                 await self._fetch(request)
@@ -608,7 +623,7 @@ class ProxyClient:
                 else:
                     self._pool.release(url, connection)
             url = resolve_redirect(url, head.headers.get("location", ""), request.url)
-            if request.anonymous:
+            if request.anonymous or is_for_guest():
                 check = partial(self._anonymity.check_redirect, url)
                 await _await_or_unresponsive(url, self._watchdog(request, url).watch(check))
         raise UpstreamUnavailable(request.url.name, f"stopped after {self.limits.max_redirects} redirects")
@@ -688,6 +703,7 @@ class ProxyClient:
                     request.host.link.record_chunk(len(data), since=last_chunk_at, now=now)
                 last_chunk_at, request.has_data = now, True
                 request.host.received += len(data)
+                request.charge_guests(size=len(data))
                 request.transfer.receive(data)
                 if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):
                     self._on_slow_body(request)
