@@ -205,7 +205,8 @@ class Prover:
     async def prove_all(self, modules: Iterable[ModuleVersion], *, timeout: float) -> int:
         """Verify the cached files of `modules` within `timeout` seconds, and return how many remain unverified.
 
-        Raises StoreError.
+        This also links the `go` command's tree head to the node's, so that the records in Go's module cache can later
+        be used offline. Raises StoreError.
         """
         unproven = await trio.to_thread.run_sync(self._unproven, modules)
         limiter = trio.CapacityLimiter(self._limits.max_in_flight)
@@ -217,6 +218,7 @@ class Prover:
 
         with trio.move_on_after(timeout):
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._sumdb.sync_with_go)
                 for module in dict.fromkeys(key.module for key in unproven):
                     nursery.start_soon(prove, module)
         return len(await trio.to_thread.run_sync(self._unproven, {key.module for key in unproven}))

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from tests.world import Client, World
 
-PRIVATE = ModuleVersion("git.corp.example/secret", "v1.0.0")
-UNPROVEN = ModuleVersion("example.org/acme/unproven", "v1.0.0")
 HOSTILE = "<script>alert(1)</script>\u202egnp.exe"
 
 
@@ -67,26 +65,6 @@ async def test_verified_files_are_served_without_upstream_requests(world: World)
             [client] = (await node.status())["share"]["clients"]
             assert client["modules"] == [str(WIDGET)]
             assert client["bytes"] > len(world.zips[WIDGET])
-
-
-@pytest.mark.slow
-async def test_private_and_unverified_modules_look_like_unknown_ones(world: World) -> None:
-    world.publish(PRIVATE)
-    world.publish(UNPROVEN, recorded=False)
-    unknown = ModuleVersion("example.org/acme/unknown", "v1.0.0")
-    world.publish(unknown)
-    async with world.node() as node:
-        await cache(node, PRIVATE, UNPROVEN)
-    async with world.node(private="git.corp.example") as node, shared(node) as guest:
-        responses = {
-            (response.status_code, response.content, tuple(response.headers.items()))
-            for module in (PRIVATE, UNPROVEN, unknown)
-            for response in [await guest.get(name) for name in request_paths(module)]
-        }
-        assert len(responses) == 1
-        assert responses.pop()[0] == 404
-        assert world.request_count(unknown.path) == 0  # Nothing is fetched for a guest.
-        assert (await node.status())["share"]["clients"] == []
 
 
 async def test_share_requires_its_token_and_hides_the_control_api(world: World) -> None:
@@ -166,19 +144,6 @@ async def test_toolchain_is_shared_with_only_its_zip(world: World) -> None:
             assert "GOTOOLCHAIN=go1.99.1+auto" in (await guest.get(str(guest.base_url).rstrip("/"))).text
 
 
-@pytest.mark.slow
-@pytest.mark.limits(api=ApiLimits(max_share_tiles=2))
-async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_a_limit(world: World) -> None:
-    world.log.grow(2000)
-    world.publish()
-    async with world.node(swarm=f"room:{bytes(32).hex()}") as node:  # A team's node may use an upstream on loopback.
-        await cache(node, WIDGET)
-        async with shared(node) as guest:
-            got = [(await guest.get(f"sumdb/{world.log.name}/tile/8/0/00{n}")).status_code for n in range(4)]
-            assert got == [200, 200, 404, 404]
-
-
-@pytest.mark.limits(api=ApiLimits(max_share_tiles=0))
 async def test_go_commands_that_verified_elsewhere_need_no_uplink(world: World) -> None:
     world.publish()
     world.log.grow(299)

@@ -213,6 +213,17 @@ def test_consecutive_small_zips_do_not_mark_the_uplink_slow() -> None:
     assert not receive_rate.is_uplink_slow(now=60)
 
 
+@pytest.mark.parametrize(("load", "has_other_transfers", "seconds"), [(1, True, 15), (4, True, 60), (4, False, 3)])
+def test_zip_waits_longer_for_its_turn_under_load(load: int, has_other_transfers: bool, seconds: int) -> None:
+    receive_rate = ReceiveRate(SlowPeerLimits(), lambda _now: load)
+    detector, now = SlowPeerDetector(receive_rate, now=0), 0
+    while now < detector.due(now=now):
+        now += 1
+        if has_other_transfers:
+            receive_rate.received(2 * MIN_RATE, now=now)
+    assert now == seconds
+
+
 def test_warmup_ends_half_a_second_after_the_last_new_member() -> None:
     cold = ColdStart(started=10, limits=DirectoryLimits())
     assert cold.warmed_up_at() == 10.5

@@ -40,7 +40,7 @@ async def test_guest_builds_with_the_printed_goproxy_setting(
         assert done.returncode == 0, done.stderr.decode()
         assert "v1.1.0" in (guest / "go.sum").read_text()
         assert len(sandbox.upstream.requests) == request_count
-        await trio.to_thread.run_sync(read_until, host, "127.0.0.1 started")
+        await trio.to_thread.run_sync(read_until, host, "1 student: ")
         host.send_signal(signal.SIGINT)
         out, err = await trio.to_thread.run_sync(host.communicate)
     assert out, err
