@@ -1,11 +1,93 @@
-"""The line that points a guest's `go` command at a share until the terminal is closed."""
+"""The lines that point a guest's `go` command at a share or an exported directory until the terminal is closed.
+
+- GOPROXY keeps the guest's own proxies as a fallback. `go` skips the empty entry in `||`, which marks the end of the
+  share's entry, so that a later line replaces it.
+- GONOPROXY gains every private path, because the share is plain HTTP on someone else's machine. It stays empty if
+  there are none: any value changes how `go` resolves `-u=patch` and replaced modules.
+- GOPATH and GOMODCACHE are new for each class. `go` saves tree heads of the checksum database in both, and cannot
+  reconcile those with the proxy's while offline.
+- GOBIN stays where it was. It is added to PATH, because handouts expect tools in `$(go env GOPATH)/bin`.
+
+The settings are read with GOTOOLCHAIN=local, because even `go env` downloads the toolchain that go.mod requires.
+There is no line for cmd, which would parse the `|` and `&` in the guest's settings as commands.
+"""
 
 from __future__ import annotations
 
+import time
+from typing import Final
+
+CACHE_DIRECTORY: Final = "go-class-cache"  # In the guest's home directory. It contains the GOPATH of each class.
+POSIX_CLEANUP: Final = f"chmod -R u+w ~/{CACHE_DIRECTORY} && rm -r ~/{CACHE_DIRECTORY}"
+POWERSHELL_CLEANUP: Final = f"Remove-Item -Recurse -Force ~/{CACHE_DIRECTORY}"
+_GO_ENV: Final = "GOTOOLCHAIN=local go env"
+_PRIVATE_LISTS: Final = "GOPRIVATE GONOPROXY GONOSUMDB"
+
+
+def short_line(url: str) -> str:
+    """Return the line that makes the share the only proxy and changes nothing else."""
+    return f"export GOPROXY={url}"
+
 
 def posix_line(url: str) -> str:
-    """Return the line for bash, zsh and fish."""
-    return (
-        f'export GOPROXY="{url}|$(go env GOPROXY)" GONOPROXY="$(go env GONOSUMDB)" '
-        'GOBIN="$(go env GOPATH)/bin" GOPATH="$HOME/go-class"'
+    """Return a share's line for sh, bash, zsh, and fish 3.4 or later."""
+    proxy = f'''GOPROXY="{url}||$({_GO_ENV} GOPROXY|sed 's/.*||//')"'''
+    private = f'GONOPROXY="$({_GO_ENV} {_PRIVATE_LISTS}|grep .|paste -sd, -)"'
+    return _posix([proxy, private], _class_name(url))
+
+
+def powershell_line(url: str) -> str:
+    """Return a share's line for PowerShell 5.1 or later."""
+    proxy = rf"$env:GOPROXY='{url}||'+($p -replace '.*\|\|')"
+    private = "$env:GONOPROXY=$n -ne '' -join ','"
+    return _powershell(
+        f"$b,$g,$p,$n=go env GOBIN GOPATH GOPROXY {_PRIVATE_LISTS}", [proxy, private], _class_name(url)
     )
+
+
+def posix_drive_line(class_name: str, *, has_private: bool) -> str:
+    """Return the line for an export in the current directory.
+
+    It has no fallback, which would learn private paths, and whose modules have no checksum records in the export.
+    """
+    private = ["GONOPROXY=none"] if has_private else []
+    return _posix(['GOPROXY="file://$PWD"', *private], class_name)
+
+
+def powershell_drive_line(class_name: str, *, has_private: bool) -> str:
+    """Like `posix_drive_line`, for PowerShell."""
+    proxy = r"$env:GOPROXY='file:///'+$PWD.Path.Replace('\','/')"
+    private = ["$env:GONOPROXY='none'"] if has_private else []
+    return _powershell("$b,$g=go env GOBIN GOPATH", [proxy, *private], class_name)
+
+
+def _class_name(url: str) -> str:
+    """Return a name that depends on the instructor and the day, but not on the share's address."""
+    word = url.rpartition("/")[2]
+    return f"{word}-{time.strftime('%y%m%d')}"
+
+
+def _posix(settings: list[str], class_name: str) -> str:
+    # The list is cut at `:/`, because in Git Bash a colon also follows the drive letter.
+    gobin = f"$({_GO_ENV} GOBIN GOPATH|sed '2s,:/.*,,;2s,$,/bin,'|grep -m1 .)"
+    return (
+        f'export {" ".join(settings)} GOBIN="{gobin}" GOPATH="$HOME/{CACHE_DIRECTORY}/{class_name}"; '
+        'export GOMODCACHE="$GOPATH/pkg/mod" PATH="$PATH:$GOBIN"'
+    )
+
+
+def _powershell(read_settings: str, settings: list[str], class_name: str) -> str:
+    statements = [
+        "[Console]::OutputEncoding=[Text.UTF8Encoding]::new()",  # Windows would garble a user name such as José.
+        "$t=$env:GOTOOLCHAIN",
+        "$env:GOTOOLCHAIN='local'",
+        read_settings,
+        "$env:GOTOOLCHAIN=$t",
+        *settings,
+        "$s=[IO.Path]::PathSeparator",
+        "$env:GOBIN=if($b){$b}else{Join-Path $g.Split($s)[0] bin}",
+        f"$env:GOPATH=Join-Path $HOME {CACHE_DIRECTORY}/{class_name}",
+        "$env:GOMODCACHE=Join-Path $env:GOPATH pkg/mod",
+        '$env:PATH+="$s$env:GOBIN"',
+    ]
+    return f"&{{{'; '.join(statements)}}}"  # The block keeps the variables local.
