@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import platform
 from html import escape
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.httpd.message import Response
+from p2pmods.go.gocmd import guest_line
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
 BINARY_PATH: Final = "p2pmods"  # the URL of the standalone binary, relative to the page
 _HEADERS: Final = [
@@ -17,70 +18,91 @@ _HEADERS: Final = [
     ("Cache-Control", "no-store"),
     ("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'"),
 ]
-_SHELLS: Final = (
-    ("Linux and macOS (bash, zsh, fish)", "export {name}={value}"),
-    ("Windows (PowerShell)", '$env:{name}="{value}"'),
-    ("Windows (cmd)", "set {name}={value}"),
-)
-_FRESH_GOPATH_COMMANDS: Final = (
-    ("Linux and macOS (bash, zsh, fish)", 'export GOPATH="$HOME/go-here"'),
-    ("Windows (PowerShell)", '$env:GOPATH="$HOME\\go-here"'),
-    ("Windows (cmd)", "set GOPATH=%USERPROFILE%\\go-here"),
-)
 _PAGE: Final = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
-<title>Go module proxy</title>
-<style>:root{{color-scheme:light dark}}body{{font:1.1em/1.5 system-ui;max-width:46em;margin:2em auto;padding:0 1em}}
-pre{{font-size:1.1em;padding:.6em;border:1px solid #8888;border-radius:.3em;overflow:auto;user-select:all}}</style>
-<h1>Go modules on your LAN</h1>
-<p>Someone on this network is sharing their cached Go modules. To use them, run the command for your shell, then use
-<code>go</code> as usual in the same terminal.</p>
-{lines}
-<p>The setting lasts until you close the terminal.</p>
-<p>This connection is not encrypted, so <code>go</code> has to verify each download. Go before 1.25.13 and 1.26.6
-can be tricked into skipping that check. With those versions, use this page only on a network that you trust.</p>
-<h2>If <code>go</code> fails with “initializing sumdb.Client” or “checking tree”</h2>
-<p>Without internet access, <code>go</code> cannot reconcile its saved checksum database state with this proxy's.
-Use a fresh GOPATH in this terminal:</p>
-{fresh_gopath}
-{more}
-<h2>Use this proxy in every terminal</h2>
-<pre>go env -w GOPROXY={url}</pre>
-<p>Undo this before you leave the network:</p>
-<pre>go env -u GOPROXY</pre>
+<title>Go modules for this class</title>
+<style>:root{{color-scheme:light dark}}body{{font:1em/1.5 system-ui;max-width:50em;margin:2em auto;padding:0 1em}}
+pre{{padding:.8em;border:1px solid #8888;border-radius:.3em;white-space:pre-wrap;word-break:break-all;
+-webkit-user-select:all;user-select:all}}pre,code{{background:#8882}}code{{display:inline-block;overflow-wrap:anywhere}}
+summary{{cursor:pointer}}li{{margin:.4em 0}}</style>
+<h1>Go modules for this class</h1>
+<p>Paste this line into each terminal that you use, and then run <code>go</code> as usual. It downloads modules from
+your instructor's machine first, and never sends your private module paths there.
+Use another terminal for private projects.</p>
+{own_shell}
+<details><summary>{other_system}</summary>{other_shell}</details>
+<p>This connection is not encrypted, so <code>go</code> has to verify each download. <b>Go before 1.25.13 and 1.26.6
+can be tricked into skipping that check.</b> With those versions, or with GOSUMDB=off, use this page only on a network
+that you trust.</p>
+<ul>
+<li><b>Editors:</b> quit yours, and start it from the same terminal, for example with <code>code .</code></li>
+<li><b>Docker:</b> for a project without private modules, add <code>ARG GOPROXY</code> after <code>FROM</code> and
+build with <code>--build-arg GOPROXY={url}</code></li>
+<li><b>If <code>go</code> is slow</b> after your instructor has left, open a new terminal and skip the line.</li>
+<li><b>If <code>go</code> reports “checking tree”,</b> delete the class's downloads and try again.</li>
+{more}</ul>
 """
-_TOOLCHAINS_SECTION: Final = """<h2>Go toolchains</h2>
-<p>This proxy also serves these toolchains: {names}. The <code>go</code> command downloads one automatically when a
-project requires that exact version. If it reports “toolchain not available”, also run:</p>
-{lines}"""
-_BINARY_SECTION: Final = """<h2>Get p2pmods</h2>
-<p>To share modules yourself, download the standalone binary for {system} and make it executable with
-<code>chmod +x</code>. It needs no installation.</p>
-<pre><a href="{url}">{url}</a></pre>"""
+_SHELL_SECTION: Final = """<p><b>{system}</b> ({names})</p>
+<pre>{line}</pre>
+<p>The settings last until you close the terminal, and tools are installed in their usual place. To delete the class's
+downloads, run <code>{cleanup}</code></p>"""
+_TOOLCHAINS_ITEM: Final = """<li><b>Toolchains:</b> <code>go</code> downloads {names} from here when a project
+requires that exact version. If it cannot download another, run <code>{line}</code></li>"""
+_BINARY_ITEM: Final = """<li><b>To share modules yourself,</b> download <a href="{url}">p2pmods for {system}</a> and
+make it executable with <code>chmod +x</code>.</li>"""
 
 
-def export_commands(url: str, name: str = "GOPROXY") -> list[tuple[str, str]]:
-    """Return each shell's name and the command that sets the variable `name` until the terminal is closed."""
-    return [(shell, line.format(name=name, value=url)) for shell, line in _SHELLS]
+class Shell(NamedTuple):
+    """The commands for one system. `set_toolchain` is a format string."""
+
+    system: str
+    names: str
+    line: Callable[[str], str]
+    cleanup: str
+    set_toolchain: str
+
+
+_POSIX: Final = Shell(
+    "Linux, macOS and WSL",
+    "bash, zsh or fish",
+    guest_line.posix_line,
+    guest_line.POSIX_CLEANUP,
+    "export GOTOOLCHAIN={}+auto",
+)
+_POWERSHELL: Final = Shell(
+    "Windows",
+    "PowerShell; in cmd, run <code>powershell</code> first",
+    guest_line.powershell_line,
+    guest_line.POWERSHELL_CLEANUP,
+    '$env:GOTOOLCHAIN="{}+auto"',
+)
+
+
+def export_commands(url: str) -> list[tuple[str, str]]:
+    """Return the name of a system and the command that sets only GOPROXY there."""
+    return [(_POSIX.system, guest_line.short_line(url))]
 
 
 def instructions_page(url: str, toolchains: Iterable[str], *, has_binary: bool, user_agent: str = "") -> Response:
     """Return the page for the share at `url`. `toolchains` are names such as `go1.26.5`, newest last."""
-    names, more = list(toolchains), ""
-    if names:
-        lines = _commands_html(export_commands(f"{names[-1]}+auto", "GOTOOLCHAIN"))
-        more += _TOOLCHAINS_SECTION.format(names=escape(", ".join(names)), lines=lines)
+    own, other = (_POWERSHELL, _POSIX) if "Windows" in user_agent else (_POSIX, _POWERSHELL)
+    more = ""
+    if names := list(toolchains):
+        line = own.set_toolchain.format(names[-1])
+        more += _TOOLCHAINS_ITEM.format(names=escape(" or ".join(names)), line=escape(line))
     if has_binary:
         system = f"{platform.system()} {platform.machine()}"
-        more += _BINARY_SECTION.format(system=escape(system), url=escape(f"{url}/{BINARY_PATH}"))
+        more += _BINARY_ITEM.format(system=escape(system), url=escape(f"{url}/{BINARY_PATH}"))
     text = _PAGE.format(
         url=escape(url),
-        lines=_commands_html(export_commands(url)),
-        fresh_gopath=_commands_html(_FRESH_GOPATH_COMMANDS),
+        own_shell=_shell_html(own, url),
+        other_system=f"Show the line for {other.system}",
+        other_shell=_shell_html(other, url),
         more=more,
     )
     return Response(200, _HEADERS, text.encode())
 
 
-def _commands_html(lines: Iterable[tuple[str, str]]) -> str:
-    return "".join(f"<p>{escape(shell)}</p><pre>{escape(line)}</pre>" for shell, line in lines)
+def _shell_html(shell: Shell, url: str) -> str:
+    line = escape(shell.line(url), quote=False)  # The quotes stay readable in the output of curl.
+    return _SHELL_SECTION.format(system=shell.system, names=shell.names, line=line, cleanup=escape(shell.cleanup))

@@ -413,11 +413,11 @@ def add_rows(store: Any, stored: Any, number: int) -> None:
     store._core.rows.put_many(replace(stored, key=key, path=store._core.layout.file(key)) for key in keys)
 
 
-async def test_dashboard_shows_the_goproxy_line_for_guests(world: World, page: Page) -> None:
+async def test_dashboard_shows_the_address_for_guests(world: World, page: Page) -> None:
     async with world.node() as node:
         shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
         await open_page(page, node)
-        await in_thread(page.wait_text, shared["line"], "#guests")
+        await in_thread(page.wait_text, shared["urls"][0], "#guests")
         await in_thread(page.wait_text, "No downloads", "#guests")
         assert page.problems() == []
 

@@ -545,8 +545,12 @@ function drawGuests() {
   const downloads = bytes
     ? `${count(share.clients.length, "machine")} downloaded ${size(bytes)}.`
     : "No downloads yet.";
-  const prompt = "Run this on the other machine:";
-  fill("guests", [share.line, downloads], ([line]) => [el("p", prompt), command(line), el("p.soft", downloads)]);
+  const prompt = "Open this address on the other machines:";
+  fill("guests", [share.urls, downloads], ([urls]) => [
+    el("p", prompt),
+    ...urls.map((url) => el("p", command(url))),
+    el("p.soft", downloads),
+  ]);
 }
 
 async function drawAlarms() {
