@@ -81,6 +81,10 @@ class ProxyTree:
             return file.read(limit) if status.st_size <= limit else b""
         return b""
 
+    def exists(self, name: str) -> bool:
+        """Return whether `name` is a regular file."""
+        return self._size(name) is not None
+
     def has(self, name: str, chunks: Iterable[bytes]) -> bool:
         """Return whether the file exists with exactly this content, and is not behind a link that leaves the tree."""
         if not fs.is_inside(self.root, self.root / name):

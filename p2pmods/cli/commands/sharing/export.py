@@ -1,6 +1,7 @@
 """`p2pmods export DIR [TARGET…]`: write a project's dependencies to a directory that `go` can use without p2pmods.
 
-Every file comes from the node exactly as `go` would get it, so it has passed the same checks.
+Every go.mod and zip comes from the node exactly as `go` would get it, so it has passed the same checks.
+`export_index.py` adds the files with which `go` resolves versions.
 
 The export includes enough of the checksum database to verify the public modules offline. All records that are written
 together carry the same tree head. The tiles prove those records, and also prove that the new head is consistent with
@@ -17,16 +18,21 @@ from typing import TYPE_CHECKING, Final
 import click
 import httpx
 
-from p2pmods.base.errors import MalformedData, P2pmodsError, describe_error, printable
+from p2pmods.base.errors import InvalidVersion, MalformedData, P2pmodsError, describe_error, printable
 from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.commands.building.get import EXIT_FAILURE, fetch_targets, print_failures
+from p2pmods.cli.modules.export_index import write_index
 from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
 from p2pmods.cli.terminal.output import echo, size, warn, with_retry_hint
-from p2pmods.cli.terminal.progress import progress
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.cli.terminal.progress import progress, waiting
+from p2pmods.go.gocmd import guest_line
+from p2pmods.go.gomod.info import parse_info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.paths import is_toolchain
+from p2pmods.go.gomod.version_query import is_list_query
 from p2pmods.go.sumdb.note import MAX_NOTE, parse_verifier
 from p2pmods.go.sumdb.records import format_lookup, lookup_path, parse_lookup
 from p2pmods.go.sumdb.tile_bundle import tiles_for_head
@@ -39,27 +45,40 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from p2pmods.base.reports.sessions import ServedReport
+    from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.go.sumdb.note import Verifier
     from p2pmods.go.sumdb.records import Record
 
 INSTRUCTIONS_FILE: Final = "HOW-TO-BUILD.txt"
 MAX_SHOWN: Final = 5  # Maximum number of private modules named in the warning.
+_MAX_INSTRUCTIONS: Final = 1 << 16  # Bytes read from the instructions of an earlier export.
 _RECORDS_FAILURE: Final = "cannot export the checksum records"
 _INSTRUCTIONS: Final = """\
 This directory contains Go modules, exported by p2pmods. The `go` command can use it as a
 module proxy, so you can build without a network connection and without installing p2pmods.
 
-1. Open a terminal and change to this directory.
+1. Open a terminal and change to this directory, or to a copy if you need to pass the drive on.
+   Its path may contain spaces, but none of these characters: , | # % ?
 
-2. Set GOPROXY with the command for your shell:
+2. Paste the line for your shell:
 
-   Linux, macOS:  export GOPROXY="file://$PWD"{unix}
-   PowerShell:    $env:GOPROXY = "file:///" + $PWD.Path.Replace("\\", "/"){powershell}
+   Linux, macOS:  {posix}
+
+   PowerShell:    {powershell}
+
    cmd:           set "GOPROXY=file:///%CD:\\=/%"{cmd}
 
-3. In the same terminal, change to your project and build it:
+   The line for cmd is enough for a project with a go.sum. For anything else, run `powershell`
+   and paste its line.
+
+3. In the same terminal, change to your project and use `go` as usual:
 
    go build ./...
+
+Until you close the terminal, `go` downloads only from this directory, and @latest is the newest
+version in it. Tools are installed in their usual place. To delete the downloads afterward, run
+`{posix_cleanup}`, or on Windows
+`{powershell_cleanup}`.
 
 If p2pmods is installed, you can copy the modules into its cache instead:
 
@@ -104,28 +123,30 @@ class SessionFiles:
 def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str]) -> int:
     """Downloads what each PROJECT (default: the current directory) needs and writes it to DIR, which must exist. On
     another machine, `go` can build from it with GOPROXY=file://DIR, without p2pmods or a network. PROJECT can be any
-    target of `p2pmods get`.
+    target of `p2pmods get`, such as a tool to install or a module to add.
 
     Examples:
       p2pmods export /media/usb
       p2pmods export /media/usb ~/src/api ~/src/web
+      p2pmods export /media/usb . golang.org/x/tools/gopls@latest
     """
     tree = ProxyTree(directory)
     tree.check_writable()
     sumdb = load_settings(flags, show_notices=False).sumdb
+    verifier = None if sumdb is None else parse_verifier(sumdb.verifier_key)
     with fetch_targets(flags, targets, must_prove=True) as result, _open_session_files(result.session.url) as files:
-        node = result.session.node
-        served: ServedReport = node.get(f"served/{result.session.token}")
-        sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
-                 for path, version, kind, length in served["files"]}  # fmt: skip
-        modules = list(dict.fromkeys(key.module for key in sizes))
-        private = [module for module in modules if module.path in set(served["private"])]
+        _fetch_infos(result.session)
+        sizes, private_paths = _served(result.session)
+        modules = list(dict.fromkeys(key.module for key in sizes if key.kind is not FileKind.INFO))
+        private = [module for module in modules if module.path in private_paths]
         tree.check_free_space((key.url_path, length) for key, length in sizes.items())
-        tree.put(INSTRUCTIONS_FILE, _instructions(has_private=bool(private)))
         failed, written = _write_files(tree, files, list(sizes))
         _write_manifests(tree, Layout(data_directory_from_flags(flags)).modules, private)
-        if sumdb is not None:
-            failed |= _write_records(tree, files, parse_verifier(sumdb.verifier_key), modules)
+        if verifier is not None:
+            failed |= _write_records(tree, files, verifier, modules)
+        write_index(tree, modules)
+        _write_revisions(tree, files, targets, modules)
+        _write_instructions(tree, verifier, has_private=bool(private))
         tree.sync()
         report = result.session.end()
     failed = {**result.failed, **failed}
@@ -152,13 +173,61 @@ def _open_session_files(url: str) -> Iterator[SessionFiles]:
         yield SessionFiles(client, url)
 
 
-def _instructions(*, has_private: bool) -> bytes:
-    """Return the text of the instructions file.
+def _served(session: ProxySession) -> tuple[dict[FileKey, int], set[str]]:
+    """Return the size of each file that the session has served, and the private module paths among them."""
+    served: ServedReport = session.node.get(f"served/{session.token}")
+    sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
+             for path, version, kind, length in served["files"]}  # fmt: skip
+    return sizes, set(served["private"])
 
-    For private modules, GONOPROXY must not make `go` skip the directory.
-    """
-    extra = {"unix": " GONOPROXY=none", "powershell": '; $env:GONOPROXY = "none"', "cmd": " && set GONOPROXY=none"}
-    return _INSTRUCTIONS.format_map(extra if has_private else dict.fromkeys(extra, "")).encode()
+
+def _fetch_infos(session: ProxySession) -> None:
+    """Add the `.info` file of each served version to the session. `write_index` makes up for those that fail."""
+    sizes, _ = _served(session)
+    infos = {FileKey(key.module, FileKind.INFO) for key in sizes if not is_toolchain(key.module.path)}
+    if missing := sorted(infos - sizes.keys()):
+        with waiting("downloading metadata"):
+            list(session.fetch(missing))
+
+
+def _write_instructions(tree: ProxyTree, verifier: Verifier | None, *, has_private: bool) -> None:
+    """Write the instructions. If any export had private modules, GONOPROXY must not make `go` skip the directory."""
+    has_private = has_private or b"GONOPROXY=none" in tree.read(INSTRUCTIONS_FILE, _MAX_INSTRUCTIONS)
+    tree_size = 0 if verifier is None else _tree_size(tree, verifier)
+    class_name = f"drive-{tree_size}"  # Only exports with the same tree head can share a GOPATH.
+    text = _INSTRUCTIONS.format(
+        posix=guest_line.posix_drive_line(class_name, has_private=has_private),
+        powershell=guest_line.powershell_drive_line(class_name, has_private=has_private),
+        cmd=" && set GONOPROXY=none" if has_private else "",
+        posix_cleanup=guest_line.POSIX_CLEANUP,
+        powershell_cleanup=guest_line.POWERSHELL_CLEANUP,
+    )
+    tree.put(INSTRUCTIONS_FILE, text.encode())
+
+
+def _write_revisions(
+    tree: ProxyTree, files: SessionFiles, targets: Sequence[str], modules: Sequence[ModuleVersion]
+) -> None:
+    """Write the version of each target that names a branch or a commit, such as `TOOL@main`."""
+    for target in targets:
+        package, _, query = target.partition("@")
+        if query in ("", "latest") or is_list_query(query):
+            continue
+        parents = {module.path for module in modules if f"{package}/".startswith(f"{module.path}/")}
+        for path in parents:
+            with suppress(NotServed, MalformedData, InvalidVersion):
+                name = f"{escape_path(path)}/@v/{escape_version(query)}.info"
+                info = files.read(name)
+                if ModuleVersion(path, parse_info(info).version) in modules:
+                    tree.put(name, info)
+
+
+def _tree_size(tree: ProxyTree, verifier: Verifier) -> int:
+    """Return the size of the directory's checksum tree, or 0 if its tree head is missing or invalid."""
+    try:
+        return open_head(tree.read(f"sumdb/{verifier.name}/latest", MAX_NOTE), verifier).size
+    except MalformedData:
+        return 0
 
 
 def _write_files(
@@ -194,9 +263,7 @@ def _write_records(
     database = f"sumdb/{verifier.name}"
     failed: dict[str, str] = {}
     records: dict[ModuleVersion, Record] = {}
-    old_size = 0
-    with suppress(MalformedData):  # Ignore a missing or invalid tree head in the directory.
-        old_size = open_head(tree.read(f"{database}/latest", MAX_NOTE), verifier).size
+    old_size = _tree_size(tree, verifier)
     try:
         if old_size:  # Make the node catch up with the directory's tree if its own is older.
             with suppress(NotServed):
