@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -56,6 +56,12 @@ from simulations.lab.privacy_canary import search_for_canaries
 from simulations.lab.projects import get_project
 from simulations.lab.synthetic_projects import SYNTHETIC_PROJECTS
 from simulations.lab.team_privacy import search_outside_team
+from simulations.lab.workshop import crowd as workshop_crowd
+from simulations.lab.workshop import matrix
+from simulations.lab.workshop.real_course import real_course
+from simulations.lab.workshop.student import Laptop
+from simulations.lab.workshop.synthetic_course import synthetic_course
+from simulations.lab.workshop.venue import Venue, open_venue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -280,6 +286,29 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     return 1 if any(day.failures for day in days) else 0
 
 
+def _workshop(options: argparse.Namespace, base: Path) -> int:
+    rooms = _chosen(options.only, {room.value: room for room in matrix.Room})
+    laptops = _chosen(options.laptops, {laptop.value: laptop for laptop in Laptop})
+    with _venue(options, base, len(Laptop), math.inf) as venue:
+        cells = matrix.Workshop(venue).run(rooms, laptops)
+    print(_aligned(matrix.table(cells)))
+    _write(options, [asdict(cell) for cell in cells])
+    return 1 if any(cell.failures for cell in cells) else 0
+
+
+def _crowd(options: argparse.Namespace, base: Path) -> int:
+    with _venue(options, base, options.students, workshop_crowd.UPLINK_MBIT) as venue:
+        checks = workshop_crowd.measure(venue)
+    print(_aligned(team_setup.table(checks)))
+    _write(options, [asdict(check) for check in checks])
+    return 0 if all(check.passed for check in checks) else 1
+
+
+def _venue(options: argparse.Namespace, base: Path, seats: int, uplink_mbit: float) -> AbstractContextManager[Venue]:
+    course = real_course(options.cache, options.upstream) if options.real else synthetic_course(base, _go())
+    return open_venue(base, course, _go(), seats=seats, uplink_mbit=uplink_mbit, checkout=options.checkout)
+
+
 def _in_office(options: argparse.Namespace, base: Path, cases: Mapping[str, Callable[[Office], None]]) -> int:
     options.project = "caddy"
     project, checks = _project(options, base), []
@@ -373,6 +402,8 @@ _SCENARIOS: Final = {
     "admin": _team_administration,
     "outage": _outage,
     "day": _day,
+    "workshop": _workshop,
+    "crowd": _crowd,
     "large": _large_team,
     "replication": _replication_cost,
     "server": _server,
@@ -480,13 +511,15 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
     )
-    add("--real", action="store_true", help="use real modules in `day`, instead of generated ones")
+    add("--real", action="store_true", help="use real modules in `day`, `workshop` or `crowd`, not generated ones")
+    add("--laptops", metavar="KIND,…", help=f"use these laptops in `workshop`: {', '.join(Laptop)} (default: all)")
+    add("--students", type=int, default=30, metavar="N", help="run N students in `crowd` (default: %(default)s)")
     add(
         "--checkout",
         type=Path,
         default=ROOT,
         metavar="DIR",
-        help="run the p2pmods in DIR in `day` or `soak` (default: this one)",
+        help="run the p2pmods in DIR in `day`, `workshop`, `crowd` or `soak` (default: this one)",
     )
     add("--commands", type=int, default=3000, metavar="N", help="run N commands in `soak` (default: %(default)s)")
     add("--minutes", type=float, default=60, metavar="N", help="spread `soak` over N minutes (default: %(default)s)")

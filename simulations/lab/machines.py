@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import subprocess
+import threading
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -185,21 +186,24 @@ class RunningUpstream:
 
     def __init__(self, child: Child) -> None:
         self._child = child
+        self._lock = threading.Lock()
         self.pid = child.pid
 
     def tally(self) -> dict[str, dict[str, int]]:
         """Return the `requests` and `bytes` for each path since the upstream started."""
-        found: dict[str, dict[str, int]] = self._query("tally")
+        found: dict[str, dict[str, int]] = self.query("tally")
         return found
 
     def in_flight(self) -> list[dict[str, Any]]:
         """Return the bodies that are being sent, each with `client` (an address), `path` and `sent`."""
-        found: list[dict[str, Any]] = self._query("under way")
+        found: list[dict[str, Any]] = self.query("under way")
         return found
 
-    def _query(self, query: str) -> Any:
-        self._child.write_line(query)
-        return json.loads(self._child.read_line())
+    def query(self, query: str) -> Any:
+        """Send a query and return its answer. Safe to call from several threads."""
+        with self._lock:
+            self._child.write_line(query)
+            return json.loads(self._child.read_line())
 
 
 @contextmanager
@@ -212,14 +216,15 @@ def running_upstream(
     captives: Sequence[str] = (),
     login: Sequence[str] = (),
     has_ranges: bool = True,
+    module: str = "simulations.lab.upstream",
 ) -> Iterator[RunningUpstream]:
     """Serve the directory `modules` from the upstream's namespace.
 
     `captives` are the client addresses that get a captive portal's login page for every request. `login`, if given,
-    is a certificate file and the NAME:PASSWORD to require.
+    is a certificate file and the NAME:PASSWORD to require. `module` is the server to run.
     """
     flags = ([] if has_ranges else ["--no-ranges"]) + (["--login", *login] if login else [])
-    arguments = python("-m", "simulations.lab.upstream", *flags, str(modules), str(port), *captives)
+    arguments = python("-m", module, *flags, str(modules), str(port), *captives)
     with Child(lab.upstream.command(*arguments), directory=ROOT, environ=environ, deadline=PROCESS_TIMEOUT) as child:
         child.read_line("ready")
         yield RunningUpstream(child)

@@ -128,6 +128,11 @@ class LabUpstream:
             return
         tally = self._tallies.setdefault(path, Tally())
         tally.requests += 1
+        if generated := self._generate(path):
+            status, data = generated
+            await stream.send_all(_head(status, len(data)) + data * has_body)
+            tally.bytes += len(data) * has_body
+            return
         found = self._find(path)
         if found is None:
             await stream.send_all(_head(404, 10, b"text/plain; charset=utf-8") + b"not found\n" * has_body)
@@ -156,6 +161,10 @@ class LabUpstream:
             yield body
         finally:
             self._in_flight.remove(body)
+
+    def _generate(self, _path: str, /) -> tuple[int, bytes] | None:
+        """Return the status and body of a response that is not a file. Only subclasses have any."""
+        return None
 
     def _find(self, path: str) -> tuple[int, int] | None:
         """Return an open descriptor for `path` and the number of bytes to send, or None if it does not exist."""
