@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -40,9 +41,11 @@ def measure(venue: Venue) -> list[Check]:
     laptops = [venue.laptop(f"student{number}", seat) for number, seat in enumerate(venue.seats, start=1)]
     before = venue.uplink_bytes()
     with sharing(instructor, venue.base / "share.txt") as line:
+        cpu_before = _children_cpu()
         start = time.monotonic()
         students = venue.all_at_once(lambda laptop: _attend(venue, laptop, line), laptops)
         together = time.monotonic() - start
+        students_cpu = _children_cpu() - cpu_before
         downloaded = _bytes_when_quiet(venue) - before
         usage = read_usage(json.loads((instructor.data / "node.json").read_text())["pid"])
     if usage is None:
@@ -59,6 +62,7 @@ def measure(venue: Venue) -> list[Check]:
         f"time, {len(laptops)} students": f"{together:.1f} s",
         "uplink traffic, one student with `go` alone": f"{one_copy / 1e6:.2f} MB",
         f"uplink traffic, {len(laptops)} students": f"{downloaded / 1e6:.2f} MB",
+        f"CPU time of the students, who share {os.cpu_count()} cores": f"{students_cpu:.1f} s",
         "CPU time of the node": f"{usage.cpu:.1f} s",
     }
     return [
@@ -77,6 +81,11 @@ def _attend(venue: Venue, laptop: Workstation, line: Step) -> list[Outcome]:
     with open_terminal(laptop, between_steps) as terminal:
         terminal.complete([line])
         return [terminal.run(step) for step in venue.course.new_project()]
+
+
+def _children_cpu() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 def _bytes_when_quiet(venue: Venue) -> int:
