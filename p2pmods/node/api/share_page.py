@@ -78,11 +78,6 @@ _POWERSHELL: Final = Shell(
 )
 
 
-def export_commands(url: str) -> list[tuple[str, str]]:
-    """Return the name of a system and the command that sets only GOPROXY there."""
-    return [(_POSIX.system, guest_line.short_line(url))]
-
-
 def instructions_page(url: str, toolchains: Iterable[str], *, has_binary: bool, user_agent: str = "") -> Response:
     """Return the page for the share at `url`. `toolchains` are names such as `go1.26.5`, newest last."""
     own, other = (_POWERSHELL, _POSIX) if "Windows" in user_agent else (_POSIX, _POWERSHELL)
