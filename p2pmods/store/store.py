@@ -397,6 +397,10 @@ class Store:
             yield page
             page = self._core.rows.page(page[-1].key, self.limits.page_size)
 
+    def guest_files(self, path: str) -> set[FileKey]:
+        """Return the files of a module that only the guests of `p2pmods share` have requested. Raises StoreError."""
+        return {key for key in self.file_rows.guest_files(path) if key not in self._requested}
+
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """Return the versions of `path` whose trusted zips were published or imported. Raises StoreError.
 

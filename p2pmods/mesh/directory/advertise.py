@@ -161,5 +161,12 @@ class StoreAdvertiser:
             self._advertiser.advertise(holding)
             is_new = stored.key in self._expected_from_home or stored.source.kind in _UPSTREAM_KINDS
             self._expected_from_home.pop(stored.key, None)
-            if is_new and stored.source.at >= self._recent_cutoff:
+            is_recent = is_new and stored.source.at >= self._recent_cutoff
+            if is_recent and not self._is_for_guests(stored.key):
                 self._on_fetched(stored.key)
+
+    def _is_for_guests(self, key: FileKey) -> bool:
+        try:
+            return key in self._store.guest_files(key.module.path)
+        except StoreError:
+            return False

@@ -118,8 +118,12 @@ class GuestUplink:
                 self._has_room = False
 
     async def _probe(self) -> str | None:
-        """Return why the proxy or the checksum database cannot be used, or None. An error status is no reason."""
+        """Return why the proxy or the checksum database cannot be used, or None.
+
+        One error status is no reason, because a proxy with an allow list refuses the first request.
+        """
         upstream = self._upstream
+        statuses = []
         for request in (
             partial(upstream.fetch_list, _PROBE_PATH),
             partial(upstream.fetch_sumdb, self._sumdb.name, "latest", url=self._sumdb.url),
@@ -135,7 +139,8 @@ class GuestUplink:
                     return "the upstream is internal or needs your credentials"
                 if isinstance(error, Unreachable) or status is None:
                     return _UNREACHABLE
-        return None
+                statuses.append(status)
+        return f"the upstream responds with status {statuses[0]}" if len(statuses) > 1 else None
 
     async def _wait_for_silence(self) -> str | None:
         """Return once nothing has arrived for a while. On a full uplink, the probe itself may take longer."""

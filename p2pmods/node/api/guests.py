@@ -27,7 +27,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH, is_toolchain
 from p2pmods.node.api.authentication import ANONYMOUS
 from p2pmods.node.api.guest_activity import GuestActivity
-from p2pmods.node.api.module_proxy_responses import NO_STORE, SOURCE_HEADER
+from p2pmods.node.api.module_proxy_responses import NO_STORE
 from p2pmods.node.api.routes import (
     BadRoute,
     FileRoute,
@@ -39,7 +39,6 @@ from p2pmods.node.api.routes import (
     parse_route,
 )
 from p2pmods.proxy.fetch.prefetch_plan import MAX_PARSED_SIZE
-from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from p2pmods.base.httpd.message import Request
@@ -113,11 +112,7 @@ class Guests:
         if not cached_only and self.uplink.problem is None:
             with self.uplink.while_usable():
                 response = await respond(cached_only=False)
-                is_old = (
-                    not isinstance(route, FileRoute)
-                    and response.header(SOURCE_HEADER.lower()) == SourceKind.STORE.value
-                )
-                if response.status != HTTPStatus.SERVICE_UNAVAILABLE and not is_old:
+                if response.status != HTTPStatus.SERVICE_UNAVAILABLE:
                     return response, True
             self.uplink.suspect()
         if isinstance(route, FileRoute):

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import offline_command, version_control
+from p2pmods.base.concurrency.request_context import is_for_guest, offline_command, version_control
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.errors import (
     InvalidVersion,
@@ -213,7 +213,7 @@ class PublicModulesApi:
 
         A guest cannot wait for the upstream to return, so `@latest` must choose a version that it can build.
         """
-        kinds = await trio.to_thread.run_sync(self._local_files.kinds_by_version, path)
+        kinds = await trio.to_thread.run_sync(self._local_files.listed_kinds, path)
         cached = sort_versions(version for version in kinds if listed_kind(path) in kinds[version])
         public = [version for version in cached if await self._proof(ModuleVersion(path, version), cached_only=True)]
         without_zip = {version for version in public if FileKind.ZIP not in kinds[version]}
@@ -249,6 +249,7 @@ class PublicModulesApi:
 
     async def _list(self, path: str, cached_only: bool) -> VersionResponse | None:
         listing = await self._version_lists.versions(path, cached_only=cached_only)
+        _refuse_old_answer(path, listing, cached_only)
         if not listing.body:  # The module has no tags.
             return listing if await self._query(path, None, cached_only) else None
         lines = {line.partition(" ")[0]: line for line in listing.body.decode().splitlines()}
@@ -258,6 +259,7 @@ class PublicModulesApi:
 
     async def _query(self, path: str, query: str | None, cached_only: bool) -> VersionResponse | None:
         info = await self._version_lists.query(path, query, cached_only=cached_only, upgrades=None)
+        _refuse_old_answer(path, info, cached_only)
         return info if await self._proof(ModuleVersion(path, parse_info(info.body).version), cached_only) else None
 
     async def _has_records(self, path: str) -> bool:
@@ -326,6 +328,12 @@ class PublicModulesApi:
             if cached := await trio.to_thread.run_sync(self._store.versions, parent):
                 return any(self._sumdb.cached_proof(ModuleVersion(parent, held.version)) for held in cached)
         return False
+
+
+def _refuse_old_answer(path: str, response: VersionResponse, cached_only: bool) -> None:
+    """Make a guest's request start again with `cached_only`. Lookups of cached versions could reveal private ones."""
+    if is_for_guest() and response.source is SourceKind.STORE and not cached_only:
+        raise FetchFailed(path, FailureVerdict.UNAVAILABLE, [Unavailable("upstream", "no current answer")])
 
 
 def _looked_up(endpoint: str) -> ModuleVersion:

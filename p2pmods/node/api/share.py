@@ -23,6 +23,7 @@ from p2pmods.base.httpd.message import FileBody, Response, text
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.base.util.addresses import join_host_port
+from p2pmods.go.gocmd.guest_line import short_line
 from p2pmods.mesh.discovery.interfaces import read_interfaces, select_addresses
 from p2pmods.node.api.share_page import BINARY_PATH, instructions_page
 
@@ -129,7 +130,7 @@ class Share:
             return None
         return {
             "urls": self._urls,
-            "line": f"export GOPROXY={self._urls[0]}",
+            "line": short_line(self._urls[0]),
             "clients": self._guests.activity.clients(),
             "downloaded": self._guests.uplink.budget.bytes,
             "missing": self._guests.activity.missing(),
@@ -150,6 +151,7 @@ class Share:
                     await trio.sleep(self._limits.share_check_interval)
                     with suppress(UserError, OSError):  # The machine is between two networks.
                         await self._follow_lan(servers, port, start)
+        guests.uplink.budget.max_bytes = 0  # This ends the downloads that guests have left behind.
         if self._scope is scope:  # The keepalive timed out.
             self.close()
 
@@ -196,7 +198,10 @@ class Share:
             return Response(200, [("Content-Type", "application/octet-stream")], FileBody.open(program))
         if not is_same_origin(request.headers):
             return text(403, "cross-origin requests are not allowed")
-        return await guests.respond(request, f"/{rest}")
+        try:
+            return await guests.respond(request, f"/{rest}")
+        except trio.RunFinishedError:  # This listener outlasts the node's downloads, to finish sending cached files.
+            return text(503, "the sharing machine is shutting down")
 
 
 def _log_error(_request: Request | None, error: BaseException) -> None:

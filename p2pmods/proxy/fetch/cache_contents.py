@@ -93,6 +93,19 @@ class LocalFiles:
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
         }
 
+    def listed_kinds(self, path: str) -> dict[str, set[FileKind]]:
+        """Like `kinds_by_version`, but without the files that only guests have requested if this user has a zip.
+
+        A guest's newer version may lack its dependencies, so it must not become the latest one while offline.
+        """
+        kinds = self.kinds_by_version(path)
+        own = dict(kinds)
+        for key in self._store.guest_files(path):
+            if key.module.version in own and not self._is_in_module_cache(key):
+                own[key.module.version] = own[key.module.version] - {key.kind}
+        has_zip = any(FileKind.ZIP in held for held in own.values())
+        return {version: held for version, held in own.items() if held} if has_zip else kinds
+
     def pinned_by_builds(self, path: str) -> set[str]:
         """Return the versions of the module `path` that have a pinned file that a local build requested. Blocks."""
         pinned = self._store.pinned

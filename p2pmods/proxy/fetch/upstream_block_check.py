@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_for_guest, set_context
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
@@ -169,6 +169,11 @@ class UpstreamBlockCheck:
         An inconclusive probe is reused until a client has waited for it, or until it is older than `probe_timeout`.
         """
         probe, now = self._probes.get(module), trio.current_time()
+        if is_for_guest() and self._upstream.may_send_credentials:
+            skipped = _Probe(now)
+            skipped.answered.set()
+            skipped.done.set()
+            return skipped
         if probe is None or now > probe.started + self._limits.probe_timeout:
             probe = self._probes[module] = _Probe(now)
             self._nursery.start_soon(self._run, module, probe)
@@ -195,6 +200,7 @@ class UpstreamBlockCheck:
             self._forget(module, probe)
 
     async def _run(self, module: ModuleVersion, probe: _Probe) -> None:
+        set_context(current_context()._replace(guests=None))  # The verdict applies to this user too.
         key, result = FileKey(module, FileKind.ZIP), Availability.UNKNOWN
         marks = self._store.marks(module)  # a refusal that arrives while this probe runs is newer than its result
         try:

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.request_context import fail_fast, is_for_guest
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight, gather
 from p2pmods.base.errors import (
     InvalidPath,
@@ -440,7 +440,8 @@ class VersionLists:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
         save = partial(self._save, path, query_key, SavedResponse(checked, source), newest)
         try:
-            await self._writes.write((path, query_key), checked, save)
+            if not is_for_guest():
+                await self._writes.write((path, query_key), checked, save)
         except StoreError as error:
             log.warning(
                 "served a version query but failed to cache the response", of=_name(path, query_key), error=str(error)
@@ -493,7 +494,7 @@ class VersionLists:
 
     async def _add_imported(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the upstream's response as it would be if the upstream had the imported versions too."""
-        if query_key not in (_LIST, _LATEST):
+        if query_key not in (_LIST, _LATEST) or is_for_guest():
             return body
         try:
             imported = self._store.imported_versions(path, self._bucket_url)
@@ -676,7 +677,7 @@ class VersionLists:
 
         `remote` is None for a client that wants only what is cached. Only the newest listed version is then added.
         """
-        kinds = self._local_files.kinds_by_version(path)
+        kinds = self._local_files.listed_kinds(path)
         readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
         available = readable | self._local_files.pinned_by_builds(path)
         seen = {*available, *kinds, *self._highest_listed(path)}

@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
+from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import (
     HashMismatch,
     MalformedData,
@@ -254,6 +255,8 @@ class Ingester:
         self, checked: CheckedFile, source: Source, content: Content, h1: str | None = None
     ) -> FetchResult:
         key = checked.key
+        if is_for_guest() and source.kind is not SourceKind.MODULE_CACHE:
+            source = replace(source, is_for_guest=True)
         is_untrusted = source.kind.is_untrusted
         expected_hashes = await self._prover.expected_hashes(key, is_required=is_untrusted)
         try:

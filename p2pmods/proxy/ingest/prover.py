@@ -59,6 +59,7 @@ if TYPE_CHECKING:
 
 # Seconds to wait for the proof of a toolchain or a peer's file. Neither can be served without one.
 REQUIRED_PROOF_TIMEOUT: Final = 60.0
+GO_HEAD_TIMEOUT: Final = 3.0  # Seconds that `prove_all` waits for the tiles of the `go` command's tree head.
 MAX_TRACKED_FAILURES: Final = 10_000  # Module versions whose failed lookups are counted.
 _LOOKUP_ERRORS: Final = (SourceError, SumdbError)
 
@@ -218,10 +219,14 @@ class Prover:
 
         with trio.move_on_after(timeout):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._sumdb.sync_with_go)
+                nursery.start_soon(self._sync_with_go)
                 for module in dict.fromkeys(key.module for key in unproven):
                     nursery.start_soon(prove, module)
         return len(await trio.to_thread.run_sync(self._unproven, {key.module for key in unproven}))
+
+    async def _sync_with_go(self) -> None:
+        with lag_tolerant_timeout(GO_HEAD_TIMEOUT):
+            await self._sumdb.sync_with_go()
 
     def _unproven(self, modules: Iterable[ModuleVersion]) -> list[FileKey]:
         """Return the cached public `.mod` files and zips of `modules` that have no proof."""

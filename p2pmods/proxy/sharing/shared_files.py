@@ -139,7 +139,7 @@ class SharedFiles:
         if not self._policy.may_ask(path) or not self._policy.is_serving:
             return []
         kind = listed_kind(path)
-        cached = (version for version, kinds in self._local_files.kinds_by_version(path).items() if kind in kinds)
+        cached = (version for version, kinds in self._local_files.listed_kinds(path).items() if kind in kinds)
         highest = sort_versions(cached)[-MAX_LISTED_VERSIONS:]
         if self._policy.is_team_module(path):
             return highest  # The requester accepts only versions that have a signed manifest.

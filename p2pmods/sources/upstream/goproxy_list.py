@@ -151,6 +151,11 @@ class Upstream:
         """A short name of the current list, under which its verdicts on versions are stored. Thread-safe."""
         return f"{zlib.crc32(' '.join(step.redacted for step in self.steps).encode()):08x}"
 
+    @property
+    def may_send_credentials(self) -> bool:
+        """Whether a request to any of the proxies may carry this user's credentials."""
+        return not all(self._client.is_anonymous(step.url) for step in self.steps if step.url is not None)
+
     def _new_clients(self, steps: tuple[ProxyStep, ...]) -> _Clients:
         return _Clients(
             steps,

@@ -33,6 +33,7 @@ _SET_UP: Final = (
 _IS_QUEUED: Final = (
     "in_bucket IS NOT seal AND in_bucket IS NOT ~seal AND sha256 != '' AND (?1 OR proven OR kind = 'info' AND EXISTS"
     " (SELECT 1 FROM files AS o WHERE o.path = f.path AND o.version = f.version AND o.proven))"
+    " AND last_requested >= 0"  # See `FileRows.guest_files`.
 )
 _QUEUED: Final = f"SELECT DISTINCT path, version FROM files AS f INDEXED BY files_not_in_bucket WHERE {_IS_QUEUED}"  # noqa: S608
 

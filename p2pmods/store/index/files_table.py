@@ -30,7 +30,8 @@ _UPSERT: Final = (
 )
 # The zips that may be evicted. A version published on this node may exist nowhere else, so it is excluded.
 _ZIPS: Final = (
-    "SELECT path, version, size, sha256, MAX(last_requested, source_at), EXISTS (SELECT 1 FROM files AS c"
+    "SELECT path, version, size, sha256, CASE WHEN last_requested < 0 THEN 0 ELSE MAX(last_requested, source_at) END,"
+    " EXISTS (SELECT 1 FROM files AS c"
     " WHERE c.path = z.path AND c.version = z.version AND c.kind = 'zip' AND c.place = 1 AND c.h1 = z.h1),"
     " source_kind FROM files AS z WHERE kind = 'zip' AND place = 0 AND sha256 != ''"
     """ AND instr(evidence, '"published"') = 0"""
@@ -71,6 +72,9 @@ _WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
 def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
     """Insert or replace the row for `stored`. Call this inside a `Database.write` transaction."""
     connection.execute(_UPSERT, _encode_row(stored))
+    if stored.source.is_for_guest:
+        sql = f"UPDATE files SET last_requested = -1{_WHERE_KEY} AND place = 0 AND last_requested = 0"  # noqa: S608
+        connection.execute(sql, (stored.key.module.path, stored.key.module.version, stored.key.kind.value))
     if (delta := stored.source.delta) is not None:
         for statement in CREATE_DELTAS_TABLE:
             connection.execute(statement)
@@ -405,6 +409,10 @@ class FileRows:
     def paths(self) -> list[str]:
         """Return the module paths that have files in the store."""
         return [path for (path,) in self._read_separately("SELECT DISTINCT path FROM files WHERE place = 0")]
+
+    def guest_files(self, path: str) -> list[FileKey]:
+        """Return the files of a module that only guests have requested. Their `last_requested` is negative."""
+        return [row.key for row in self.select("path = ? AND last_requested < 0", (path,))]
 
     def touch(self, requested: dict[FileKey, float]) -> None:
         """Record when files were last requested."""

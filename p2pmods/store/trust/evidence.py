@@ -9,7 +9,7 @@ The field names of the evidence classes are JSON keys in the index and the audit
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
@@ -54,13 +54,15 @@ class Source:
     """Where and when a file was obtained.
 
     `id` names the upstream (without credentials), peer, directory or publisher. `at` is a Unix time in seconds.
-    `delta` is set for a zip of which only the changes were downloaded.
+    `delta` is set for a zip of which only the changes were downloaded. `is_for_guest` is set on the way into the
+    store; see `FileRows.guest_files`.
     """
 
     kind: SourceKind
     id: str
     at: float
     delta: Delta | None = None
+    is_for_guest: bool = field(default=False, compare=False)
 
     def __post_init__(self) -> None:
         if self.kind is SourceKind.BUCKET:

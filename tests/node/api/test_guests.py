@@ -13,11 +13,12 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.node.api import share
 from p2pmods.node.api.limits import ApiLimits
+from p2pmods.proxy.maintenance.disk_limit import evictable_zips
 from p2pmods.testing import upstream_faults as faults
 from tests.go.sumdb.reference import BuildFails, GoClient
 from tests.node.api.test_share import cache, request_paths, shared
 from tests.polling import wait_until
-from tests.proxy.fetch.test_upstream_block_check import MALWARE
+from tests.proxy.fetch.test_upstream_block_check import MALWARE, let_a_day_pass
 from tests.world import WIDGET, noise, quick_zip, zip_h1
 
 TEAM = {"swarm": f"room:{bytes(32).hex()}"}  # Only a team's node uses an upstream on loopback for others.
@@ -162,6 +163,56 @@ async def test_guests_leave_no_trace_in_the_users_status(world):
         after = await node.status()
         for key in ("failures", "alarms", "today", "saved_today"):
             assert after[key] == before[key]
+
+
+async def test_stalled_guests_do_not_block_the_users_downloads(world):
+    modules = [world.publish(ModuleVersion(f"example.org/m{n}", "v1.0.0")) for n in range(20)]
+    world.publish()
+    for module in modules:
+        world.upstream.fault(url_of(module), faults.hang())
+    async with world.node(**TEAM) as node, shared(node) as guest, trio.open_nursery() as nursery:
+        for module in modules:
+            nursery.start_soon(guest.get, url_of(module))
+        await wait_until(lambda: world.request_count("lookup/") >= len(modules) and world.request_count(".zip") >= 8)
+        assert (await node.file(WIDGET, "zip")).status_code == 200
+        nursery.cancel_scope.cancel()
+
+
+async def test_guest_gets_no_zip_that_an_internal_proxy_blocks(world):
+    async with world.node() as node, shared(node) as guest:
+        await cache(node, world.publish())
+        let_a_day_pass(node)
+        world.upstream.fault(url_of(WIDGET), faults.status(403))
+        assert (await guest.get(url_of(WIDGET))).status_code == 404
+
+
+async def test_upstream_that_refuses_everything_is_reported(world):
+    world.upstream.fault("", faults.status(403))
+    async with world.node(**TEAM) as node, shared(node):
+        await wait_for(node, "cached_only", "the upstream responds with status 403")
+
+
+async def test_guests_download_is_not_the_users_until_the_user_requests_it(world):
+    async with world.node(**TEAM) as node, shared(node) as guest:
+        await cache(node, world.publish())
+        for name in request_paths(world.publish(NEWER)):
+            assert (await guest.get(name)).status_code == 200
+    async with world.node(offline=True) as node, shared(node) as guest:
+        assert (await guest.get(url_of(NEWER))).status_code == 200
+        assert (await guest.get(LIST)).text == (await node.get(f"/{LIST}")).text == "v1.0.0\n"
+        assert min(evictable_zips(node.node.store), key=lambda entry: entry.last_used).key.module == NEWER
+        await cache(node, NEWER)
+        assert (await guest.get(LIST)).text == "v1.0.0\nv1.1.0\n"
+
+
+async def test_guest_causes_no_lookup_of_a_cached_private_version(world):
+    async with world.node(sumdb="off") as node:
+        await cache(node, world.publish(recorded=False))
+    world.upstream.fault(WIDGET.path, faults.status(404))
+    async with world.node(**TEAM) as node, shared(node) as guest:
+        for _ in range(5):
+            assert (await guest.get(LIST)).status_code == 404
+        assert world.request_count("lookup/") <= 1  # The node itself tries to verify the files once.
 
 
 async def test_missing_modules_are_listed_without_probes_or_shell_syntax(world):

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.go.gomod.server_url import parse_url
-from p2pmods.sources.upstream.errors import UpstreamFailed, UpstreamRefused
+from p2pmods.sources.upstream.errors import Unreachable, UpstreamFailed, UpstreamRefused
 from p2pmods.sources.upstream.proxy.goauth import GoAuth, has_credentials_below
 from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url
 
@@ -61,7 +62,9 @@ class AnonymityRules:
             return
         try:
             is_internal = await self._pool.is_internal(url)
-        except OSError:  # the name does not exist, or only a web proxy can resolve it
+        except OSError as error:  # the name does not exist, or only a web proxy can resolve it
+            if is_for_guest() and self._pool.proxy_for(url) is None:
+                raise Unreachable(url.name, "the name cannot be resolved") from error
             is_internal = True
         if is_internal:
             raise UpstreamRefused(url.name, "internal hosts are not contacted on behalf of public swarm peers")

@@ -119,12 +119,12 @@ class UpstreamRequest:
 
     @property
     def is_chosen_by_others(self) -> bool:
-        """Whether a peer or a guest gets the response. A policy probe is the node's own check of a cached zip."""
-        return self.anonymous or (is_for_guest() and not isinstance(self.transfer, RangeProbe))
+        """Whether the request is for a peer or a guest."""
+        return self.anonymous or is_for_guest()
 
     def charge_guests(self, *, requests: int = 0, size: int = 0) -> None:
         """Count a download for guests against their budget. Raises UpstreamUnavailable once that is spent."""
-        if (budget := current_context().guests) is not None and self.is_chosen_by_others:
+        if (budget := current_context().guests) is not None:
             budget.requests += requests
             budget.bytes += size
             if budget.is_spent:
@@ -292,12 +292,12 @@ class ProxyClient:
         # Fail fast now, before waiting for a slot.
         _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
-        request.charge_guests(requests=1)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
                 await self._download_zip(request, base)
                 return
-            slots = host.peer_slots if anonymous else host.request_slots
+            client_slots = host.guest_slots if is_for_guest() else host.request_slots
+            slots = host.peer_slots if anonymous else client_slots
             async with host.probe_slots if isinstance(transfer, RangeProbe) else slots:
                 await self._run(request, base)
 
@@ -307,12 +307,13 @@ class ProxyClient:
         while True:
             await priority.wait()
             with suppress(_GaveWay):
-                async with request.host.zip_slots:
+                async with request.host.guest_zip_slots if is_for_guest() else request.host.zip_slots:
                     if not priority.must_wait:
                         return await self._run(request, base)
 
     async def _run(self, request: UpstreamRequest, base: str) -> None:
         url, anonymous = request.url, request.anonymous
+        request.charge_guests(requests=1)
         started = trio.current_time()
         if anonymous and self.reachability.is_in_outage(url.authority):
             raise Unreachable(url.name, "unreachable")
@@ -323,12 +324,13 @@ class ProxyClient:
             has_proxy = self._pool.proxy_for(url) is not None
             watchdog = self.host_checker.watchdog(url, is_peer_controlled=has_proxy)
             await _await_or_unresponsive(url, watchdog.watch(check))
-        is_own = not (anonymous or is_for_guest())
-        if is_own and (credentials := await self._credentials(url, request.goauth)):
+        elif credentials := await self._credentials(url, request.goauth):
             request.url = parse_request_url(base, request.path, credentials)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
-        request.may_renew_credentials = is_own and url.scheme == "https" and not parse_url(base).user
+        request.may_renew_credentials = (
+            not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
+        )
         try:
             with suppress(BodyStarted):
                 await self._fetch(request)
@@ -473,7 +475,7 @@ class ProxyClient:
         if isinstance(error, Unreachable):
             # A peer could choose a request that times out, in order to make this host look unreachable. A request
             # from before a network change says nothing about the new network.
-            if request.anonymous or started < self._network_changed_at:
+            if request.is_chosen_by_others or started < self._network_changed_at:
                 request.host.failed(error)
                 return
             if isinstance(error, CaptivePortal):
@@ -623,7 +625,7 @@ class ProxyClient:
                 else:
                     self._pool.release(url, connection)
             url = resolve_redirect(url, head.headers.get("location", ""), request.url)
-            if request.anonymous or is_for_guest():
+            if request.is_chosen_by_others:
                 check = partial(self._anonymity.check_redirect, url)
                 await _await_or_unresponsive(url, self._watchdog(request, url).watch(check))
         raise UpstreamUnavailable(request.url.name, f"stopped after {self.limits.max_redirects} redirects")
@@ -660,7 +662,9 @@ class ProxyClient:
 
     def _watchdog(self, request: UpstreamRequest, url: RequestUrl) -> ConnectWatchdog:
         is_redirected = url is not request.url
-        return self.host_checker.watchdog(request.url, is_peer_controlled=request.anonymous and is_redirected)
+        return self.host_checker.watchdog(
+            request.url, is_peer_controlled=request.is_chosen_by_others and is_redirected
+        )
 
     async def _send(self, request: UpstreamRequest, url: RequestUrl) -> tuple[UpstreamConnection, ResponseHead]:
         """Send the request, and return the connection and the response head.

@@ -195,6 +195,9 @@ class UpstreamHost:
         self.request_slots = RequestSlots(limits.max_concurrent_requests, reserved=limits.reserved_requests)
         self.zip_slots = RequestSlots(limits.max_concurrent_zips, reserved=limits.reserved_requests)
         self.peer_slots = RequestSlots(limits.max_requests_for_peers, self.request_slots)
+        # Guests leave the reserved slots to this user's commands.
+        self.guest_slots = RequestSlots(limits.max_concurrent_requests, self.request_slots)
+        self.guest_zip_slots = RequestSlots(limits.max_concurrent_zips, self.zip_slots)
         self.probe_slots = RequestSlots(limits.max_concurrent_zip_probes)
         shared = limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
         self.concurrency = AdaptiveConcurrency(shared + 2 * limits.reserved_requests)
