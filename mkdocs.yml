@@ -13,6 +13,7 @@ nav:
   - getting-started.md
   - teams.md
   - offline.md
+  - workshops.md
   - node.md
   - policy.md
   - ci.md
