@@ -6,11 +6,12 @@ database.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.base.errors import P2pmodsError, StoreError
+from p2pmods.base.errors import P2pmodsError, SourceError, StoreError, SumdbError
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.cache_contents import final_file_nowait
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.interface import SumdbClient
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
+
+MAX_LOOKUPS: Final = 16  # concurrent requests for checksum records
 
 
 class FileCommands:
@@ -62,10 +65,35 @@ class FileCommands:
         """
         if self._sumdb.statistics().state == "off":
             return {"unproven": None}
+        deadline = trio.current_time() + timeout
+        limiter = trio.CapacityLimiter(MAX_LOOKUPS)
         try:
-            return {"unproven": await self._prover.prove_all(modules, timeout=timeout)}
+            # The prover considers only what the index lists as unverified, but guests need every version's record.
+            with trio.move_on_at(deadline):
+                lacking = await self._without_record(modules)
+                async with trio.open_nursery() as nursery:
+                    for module in lacking:
+                        nursery.start_soon(self._look_up, module, limiter)
+            unproven = await self._prover.prove_all(modules, timeout=max(0, deadline - trio.current_time()))
+            return {"unproven": max(unproven, len(await self._without_record(modules)))}
         except StoreError:
             return {"unproven": None}
+
+    async def _without_record(self, modules: Iterable[ModuleVersion]) -> list[ModuleVersion]:
+        """Return the cached public versions whose checksum record is not cached."""
+        lacking = []
+        for module in modules:
+            await trio.lowlevel.checkpoint()
+            keys = [FileKey(module, FileKind.MOD), FileKey(module, FileKind.ZIP)]
+            needs_record = self._prover.needs_proof(keys[0]) and self._sumdb.cached_proof(module) is None
+            if needs_record and any(map(self._local_files.has_usable, keys)):
+                lacking.append(module)
+        return lacking
+
+    async def _look_up(self, module: ModuleVersion, limiter: trio.CapacityLimiter) -> None:
+        async with limiter:
+            with suppress(SourceError, SumdbError, StoreError):
+                await self._prover.start(module).wait()
 
     async def wait_proven(self, keys: Collection[FileKey], timeout: float) -> set[FileKey]:
         """Wait up to `timeout` seconds for the files to be verified, and return those that are."""
