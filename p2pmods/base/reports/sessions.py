@@ -138,8 +138,17 @@ class CompiledSection(TypedDict):
     compiled: NotRequired[CompiledCounts]
 
 
+class CoveredReport(TypedDict):
+    """The module directories in the working tree, and the other branches and tags, that `get` has covered."""
+
+    directories: list[str]
+    refs: list[str]
+
+
 class GetReport(DownloadTotals, CompiledSection):
     """`get --json`."""
 
     unproven: int  # unverified public files
     failed: list[FailedDownload]
+    covered: CoveredReport
+    not_covered: list[FailedDownload]

@@ -10,4 +10,5 @@ working tree and `repository_needs.py` for commits. `used_files.py` records the 
 fetches the rest.
 
 `location.py` finds the repository of a project or a command, and `exclusions.py` has the local and the removed ones.
+`source_trees.py` finds the modules of a directory or a commit for `p2pmods get`.
 """

@@ -21,18 +21,14 @@ from p2pmods.go.gomod.h1 import MAX_GO_SUM
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
+    from pathlib import Path
 
     from p2pmods.builds.projects.repository import Repository
 
 MAX_OUTPUT: Final = 2 * MAX_GO_SUM  # bytes of all files that are read from one commit
 _REF_FIELDS: Final = ("refname", "objectname", "creatordate:unix", "authoremail", "HEAD", "upstream")
-_MODULE_FILES: Final = (
-    ":(glob)**/*.mod",
-    ":(glob)**/*.sum",
-    ":(glob)**/go.work",
-    ":(glob)**/vendor/modules.txt",
-    ":(glob,exclude)**/testdata/**",
-)
+MODULE_FILES: Final = (":(glob)**/*.mod", ":(glob)**/*.sum", ":(glob)**/go.work", ":(glob)**/vendor/modules.txt")
+_NO_TESTDATA: Final = ":(glob,exclude)**/testdata/**"
 _EMPTY_TREES: Final = {  # by the length of an object's ID: SHA-1 and SHA-256
     40: "4b825dc642cb6eb9a060e54bf8d69288fbee4904",
     64: "6ef19b41225c5369f1c104d45d8d85efa9b057b53b14b4b9b939dd74decc5321",
@@ -76,13 +72,23 @@ class CommitReader:
             for name, target, at, author, head, upstream in rows
         ]
 
-    async def tracked_modules(self, commit: str) -> list[TrackedModule]:
-        """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
+    async def ignored(self, directory: Path) -> set[Path]:
+        """Return the files and directories in `directory` that Git ignores."""
+        flags = "-z", "--others", "--ignored", "--exclude-standard", "--directory"
+        output = await self._git("ls-files", *flags, "--", f":(literal){directory}")
+        return {self.repository.top / name for name in os.fsdecode(output).split("\0") if name}
+
+    async def tracked_files(self, commit: str, patterns: Sequence[str]) -> dict[str, str]:
+        """Return the blobs of the regular files in `commit` outside `testdata` that match `patterns`, by path."""
         empty_tree = _EMPTY_TREES.get(len(commit), "")
-        output = await self._git("diff-tree", "-r", "-z", empty_tree, commit, "--", *_MODULE_FILES)
+        output = await self._git("diff-tree", "-r", "-z", empty_tree, commit, "--", *patterns, _NO_TESTDATA)
         fields = os.fsdecode(output).split("\0")
         changes = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
-        blobs = {path: blob for (_, mode, _, blob, _), path in changes if mode.startswith("100")}
+        return {path: blob for (_, mode, _, blob, _), path in changes if mode.startswith("100")}
+
+    async def tracked_modules(self, commit: str) -> list[TrackedModule]:
+        """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
+        blobs = await self.tracked_files(commit, MODULE_FILES)
         modules = []
         for path, blob in blobs.items():
             directory, name = posixpath.split(path)

@@ -38,6 +38,10 @@ class Ref(NamedTuple):
     upstream: str = ""
 
     @property
+    def short_name(self) -> str:
+        return self.name.split("/", 2)[2]
+
+    @property
     def remote(self) -> str:
         """The name of the remote, or "" unless this is a remote-tracking branch."""
         return _remote_of(self.name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
@@ -16,7 +16,7 @@ from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.modules.get_plan import GetPlan, Query
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.go.gomod.info import parse_info
-from p2pmods.go.gomod.modfile import parse_go_mod
+from p2pmods.go.gomod.modfile import ModFile, parse_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.semver import is_pseudo_version, is_valid
 from p2pmods.go.gomod.version_query import is_list_query, resolve_latest, resolve_query
@@ -74,11 +74,11 @@ class GetRun:
         self.failed |= failures
         return None
 
-    async def requirements(self, module: ModuleVersion) -> tuple[ModuleVersion, ...]:
-        """Return the requirements in the go.mod of `module`, or none if it cannot be read."""
+    async def go_mod(self, module: ModuleVersion) -> ModFile | None:
+        """Return the go.mod of `module`, or None if it cannot be read."""
         with contextlib.suppress(*_RESOLVE_ERRORS):
-            return parse_go_mod(await self._read_mod(module)).requires
-        return ()
+            return parse_go_mod(await self._read_mod(module))
+        return None
 
     async def _resolve_exactly(self, query: Query) -> ModuleVersion:
         if query.is_latest:
@@ -193,7 +193,9 @@ async def _add_requirements(download: GetRun, plan: GetPlan) -> list[FileKey]:
     """Add the requirements of the named modules to the plan, and return their files."""
     files = []
     for module in plan.named:
-        if str(FileKey(module, FileKind.MOD)) not in download.failed:
-            for required in await download.requirements(module):
+        if str(FileKey(module, FileKind.MOD)) not in download.failed and (mod := await download.go_mod(module)):
+            plan.go_versions[module] = mod.go or ""
+            plan.mods.append((None, [replace(mod, toolchain=None)]))  # That line counts only in a main module.
+            for required in mod.requires:
                 files += plan.add(required, optional=True)
     return files

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import InvalidPath, InvalidVersion, UsageError, printable
 from p2pmods.builds.projects.required_files import no_project_error, required_toolchain
 from p2pmods.cli.modules.targets import LATEST, split_target
-from p2pmods.go.gocmd.project import find_go_files, load_go_mod, read_sums
+from p2pmods.go.gocmd.project import find_go_files, is_vendored, load_go_mod, read_sums
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.go.gomod.paths import check_path, module_path_prefixes, split_path_version
+from p2pmods.go.gomod.paths import check_path, is_toolchain, module_path_prefixes, split_path_version
 from p2pmods.go.gomod.semver import canonical
 from p2pmods.go.gomod.version_query import is_list_query
 
@@ -67,21 +67,27 @@ class GetPlan:
     """The files to download, in order, and the queries to resolve first.
 
     - `named` maps each module from the command line to the import path that was given.
+    - `go_versions` has the `go` directive of each named module.
     - `dropped` has the files of named modules that turned out to be packages.
     - `optional` has the files that a build may not need: the lines of a project's go.sum, and the requirements in a
       module's go.mod.
     - `projects` maps each project directory to whether its go.sum lists all required modules. If so, `go` does not
       need to load it unless a download fails.
     - `sums` has the contents of each project's go.sum files, keyed by the path of the first.
+    - `directories` may contain more modules than the one that `go` finds there.
+    - `mods` are the go.mod and go.work files of the projects and named modules, grouped by the toolchain they select.
     """
 
     files: dict[FileKey, None] = field(default_factory=dict)
     optional: set[FileKey] = field(default_factory=set)
     queries: list[Query] = field(default_factory=list)
     named: dict[ModuleVersion, str] = field(default_factory=dict)
+    go_versions: dict[ModuleVersion, str] = field(default_factory=dict)
     dropped: set[str] = field(default_factory=set)
     projects: dict[Path, bool] = field(default_factory=dict)
     sums: dict[Path, GoSum] = field(default_factory=dict)
+    directories: dict[Path, None] = field(default_factory=dict)
+    mods: list[tuple[ModFile | None, list[ModFile]]] = field(default_factory=list)
 
     def add(
         self, module: ModuleVersion, kinds: AbstractSet[FileKind] = ALL_KINDS, *, optional: bool = False
@@ -123,9 +129,9 @@ def plan_targets(targets: Iterable[str]) -> GetPlan:
     for target in targets:
         path = Path(target)
         if target == "all" or (target.endswith("...") and _is_directory(_pattern_directory(target))):
-            _add_directory(plan, _pattern_directory(target), os.environ)
+            _add_tree(plan, _pattern_directory(target))
         elif _is_directory(path):
-            _add_directory(plan, path, os.environ)
+            _add_tree(plan, path)
         elif path.name == "go.work":
             _add_directory(plan, path.parent, {**os.environ, "GOWORK": str(path.absolute())}, is_project=False)
         elif path.suffix == ".mod":
@@ -135,6 +141,49 @@ def plan_targets(targets: Iterable[str]) -> GetPlan:
         else:
             _add_module(plan, target)
     return plan
+
+
+def plan_module(file: Path, work: Path | None) -> GetPlan:
+    """Return the plan for a go.mod, or a file for `-modfile`, that was found below a target. Raises UserError."""
+    plan = GetPlan()
+    if file.name != "go.mod":
+        _add_go_sum(plan, file, read_sums([file.with_suffix(".sum")], [load_go_mod(file)]))
+        return plan
+    _add_directory(plan, file.parent, {**os.environ, "GOWORK": str(work or "off")})
+    if is_vendored(work or file):
+        return GetPlan({key: None for key in plan.files if is_toolchain(key.module.path)}, mods=plan.mods)
+    return plan
+
+
+def workspace_of(directory: Path) -> Path | None:
+    """Return the go.work that uses the module in `directory`, a real path, if any. Raises UserError."""
+    files = find_go_files(directory, os.environ)
+    return files.work if files and any(mod.parent.resolve() == directory for mod in files.mods) else None
+
+
+def is_ci_job() -> bool:
+    """Return whether this is a CI job, which builds one project at one commit and has no use for the others."""
+    return bool(os.environ.get("CI"))
+
+
+def _add_tree(plan: GetPlan, directory: Path) -> None:
+    """Add the project that contains `directory`, if there is one, and note that there may be more below."""
+    has_project = find_go_files(directory, os.environ) is not None
+    if has_project:
+        _add_directory(plan, directory, os.environ)
+    elif not _has_modules(directory.resolve()):
+        raise no_project_error(directory)
+    if not has_project or not is_ci_job():
+        plan.directories[directory] = None
+
+
+def _has_modules(directory: Path) -> bool:
+    """A repository may have its modules on other branches. The home directory is never searched."""
+    from p2pmods.builds.projects.source_trees import find_modules
+
+    if Path(os.path.expanduser("~")).resolve().is_relative_to(directory):  # noqa: PTH111  # Path.home may raise.
+        return False
+    return os.path.lexists(directory / ".git") or bool(find_modules(directory).imports)
 
 
 def _is_directory(path: Path) -> bool:
@@ -196,6 +245,7 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
         # A project without requirements may be new, and only `go` can find what its code imports.
         is_listed = bool(required) and not has_modfile and all(sums.zip_h1(module) is not None for module in required)
         plan.projects[directory] = is_listed and not has_queries
+    plan.mods.append((load_go_mod(files.work) if files.work else None, mods))
     _, toolchain = required_toolchain(files, mods, environ)
     if toolchain is not None:
         plan.files[toolchain] = None

@@ -95,6 +95,7 @@ def test_a_module_that_was_prefetched_can_be_used_offline(
     assert report["modules"] == report["zips"]["count"] == 4
     (home / "project" / "main.go").write_text('package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n')
     offline = {"offline": True}
+    assert run_command.run(offline, ["go", "get", "example.com/a"], fresh=True) == 0
     assert run_command.run(offline, ["go", "get", A], fresh=True) == 0
     assert run_command.run(offline, ["go", "list", "-deps", "./..."], fresh=True) == 0
     assert run_command.run(offline, ["go", "mod", "tidy"], fresh=True) == 0

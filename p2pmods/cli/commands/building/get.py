@@ -14,12 +14,12 @@ from p2pmods.base.errors import UserError, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.cli.modules.get_plan import GetPlan, plan_targets
-from p2pmods.cli.modules.get_with_go import prefetch_with_go
+from p2pmods.cli.modules.get_plan import GetPlan, is_ci_job, plan_targets
 from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.report.failures import failure_lines
 from p2pmods.cli.report.outage_note import reporting_outage
 from p2pmods.cli.report.session_summary import summary
+from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size, warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.load import load_offline, load_private
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     )
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.client.sessions import ProxySession
+    from p2pmods.cli.modules.get_repository import Coverage
+    from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.h1 import GoSum
 
 EXIT_FAILURE: Final = 1
@@ -64,25 +66,33 @@ class GetOutcome:
     node: RunningNode
     projects: list[Path]
     is_offline: bool
+    coverage: Coverage
 
 
 @click.argument("targets", metavar="[TARGET...]", nargs=-1, shell_complete=complete_files)
 @click.option("--build", is_flag=True, help="Also download the packages that teammates have compiled.")
 @json_option
 @with_settings
-def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = False, as_json: bool) -> int:
+def get(
+    flags: Mapping[str, object],
+    targets: Sequence[str],
+    *,
+    build: bool = False,
+    as_json: bool,
+    platforms: Sequence[LocalGo] = (),
+) -> int:
     """Downloads modules into the node's cache, so that you and your peers can build offline later. It does not change
     go.mod.
 
     TARGET is a project directory (default: the current directory), a MODULE[@VERSION], or a go.mod, go.sum or
-    go.work file.
+    go.work file. Outside CI, a directory includes the modules below it, and their recent branches and tags.
 
     Examples:
       p2pmods get                           # the current project
       p2pmods get golang.org/x/text@v0.3.0  # a module and its dependencies
       p2pmods get . --build                 # also teammates' compiled packages
     """
-    with fetch_targets(flags, targets, unblocks=True) as outcome:
+    with fetch_targets(flags, targets, unblocks=True, platforms=platforms) as outcome:
         compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):
             report = outcome.session.end()
@@ -95,17 +105,25 @@ def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = Fa
         if unproven is not None:
             report["unproven"] = min(report["unproven"], unproven)  # Some were verified after they were served.
         if as_json:
-            echo_json(_json_report(report, failed, compiled))
+            echo_json(_json_report(report, failed, compiled, outcome.coverage))
         elif (text := summary(report)) or not failed:
             echo(text or "no modules to download")
+            outcome.coverage.print_covered()
         if compiled is not None and not as_json:
             echo(f"{plural(compiled['taken'], 'compiled package')} from teammates ({size(compiled['bytes'])})")
+        if unproven and not failed and not outcome.is_offline:
+            warn(
+                f"{plural(unproven, 'file')} could not be verified, so `{suggest('share')}` cannot serve everything"
+                "\nhint: run this again when the checksum database is reachable"
+            )
         print_failures({} if as_json else failed, report["missing"], is_offline=outcome.is_offline)
         sys.stdout.flush()  # Show the result before the node stops, which takes a while.
     return EXIT_FAILURE if failed else 0
 
 
-def _json_report(session: SessionReport, failed: Mapping[str, str], compiled: CompiledCounts | None) -> GetReport:
+def _json_report(
+    session: SessionReport, failed: Mapping[str, str], compiled: CompiledCounts | None, coverage: Coverage
+) -> GetReport:
     """Return the output of `get --json`."""
     totals: DownloadTotals = {"modules": session["modules"], "bytes": session["bytes"], "sources": session["sources"]}
     if "zips" in session:  # An older node reports neither of these.
@@ -114,7 +132,14 @@ def _json_report(session: SessionReport, failed: Mapping[str, str], compiled: Co
         totals["deltas"] = session["deltas"]
     failures: list[FailedDownload] = [{"name": name, "reason": reason} for name, reason in failed.items()]
     section: CompiledSection = {} if compiled is None else {"compiled": compiled}
-    return {**totals, "unproven": session["unproven"], "failed": failures, **section}
+    return {
+        **totals,
+        "unproven": session["unproven"],
+        "failed": failures,
+        "covered": {"directories": coverage.directories, "refs": coverage.refs},
+        "not_covered": [{"name": name, "reason": reason} for name, reason in coverage.omitted.items()],
+        **section,
+    }
 
 
 def _has_downloaded(report: SessionReport) -> bool:
@@ -142,17 +167,22 @@ def _download_compiled(outcome: GetOutcome) -> CompiledCounts:
 
 @contextlib.contextmanager
 def fetch_targets(
-    flags: Mapping[str, object], targets: Sequence[str], *, must_prove: bool = False, unblocks: bool = False
+    flags: Mapping[str, object],
+    targets: Sequence[str],
+    *,
+    must_prove: bool = False,
+    unblocks: bool = False,
+    platforms: Sequence[LocalGo] = (),
 ) -> Iterator[GetOutcome]:
     """Download `targets` and their dependencies, and yield the outcome while the session is still open.
 
-    This waits for the files to be verified against the checksum database. If the node outlives this command, it does
-    not wait for the files that go.sum lists, unless `must_prove` is set. With `unblocks`, a target that is an exact
-    MODULE@VERSION lifts `p2pmods rm`.
+    This waits for the files to be verified against the checksum database. A CI job whose node outlives this command
+    does not wait for the files that go.sum lists, unless `must_prove` is set. With `unblocks`, a target that is an
+    exact MODULE@VERSION lifts `p2pmods rm`. Toolchains are also downloaded for `platforms`. After the block, this
+    prints what was not covered.
     """
-    import trio
-
-    from p2pmods.cli.modules.get_download import download_plan
+    from p2pmods.cli.modules.get_repository import Coverage, RepositoryGet
+    from p2pmods.cli.modules.get_with_go import Prefetcher
 
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
@@ -174,17 +204,33 @@ def fetch_targets(
         )
         if unblocks and plan.named:  # No query has been resolved yet.
             node.post("allow", {"modules": list(map(str, plan.named))})
-        with reporting_outage(session):
-            failed = trio.run(download_plan, plan, session)
-            needed, failed = prefetch_with_go(plan, failed, session)
-        files = [*plan.files, *(FileKey(module, FileKind.ZIP) for module in needed)]
-        if node.outlives_command and pins is not None and not must_prove:
+        coverage = Coverage()
+        with reporting_outage(session), scratch_directory("go") as scratch:
+            prefetcher = Prefetcher(session, scratch, platforms)
+            failed = prefetcher.get(plan)
+            for directory in plan.directories:
+                failed = RepositoryGet(directory, prefetcher, coverage).run(has_branches=not is_ci_job()) | failed
+            prefetcher.download_go_mods()
+        files = prefetcher.served()
+        if is_ci_job() and node.outlives_command and pins is not None and not (must_prove or platforms):
             files = [key for key in files if pins.request_h1(key) is None]
-        modules = [str(module) for module in dict.fromkeys(key.module for key in files)]
-        body = {"modules": modules, **({"offline": True} if is_offline else {})}
-        with waiting("verifying checksums"):
-            unproven = node.post("prove", body)["unproven"] if modules else 0
-        yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline)
+        unproven = _prove(node, files, is_offline=is_offline)
+        yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage)
+        if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.
+            coverage.print_omitted()
+
+
+def _prove(node: RunningNode, files: Sequence[FileKey], *, is_offline: bool) -> int | None:
+    """Wait for the checksum records of `files`, and return the number of unverified files, if that is known."""
+    modules = [str(module) for module in dict.fromkeys(key.module for key in files)]
+    body = {"modules": modules, **({"offline": True} if is_offline else {})}
+    before = sum(key.kind is not FileKind.INFO for key in files)
+    with waiting("verifying checksums"):
+        unproven = node.post("prove", body)["unproven"] if modules else 0
+        while unproven and unproven < before:  # The node limits the time of one request.
+            before = unproven
+            unproven = node.post("prove", body)["unproven"]
+    return unproven
 
 
 def _merged_go_sum(plan: GetPlan) -> tuple[GoSum | None, str | None]:

@@ -46,7 +46,7 @@ def prefetch(node: RunningNode, flags: Mapping[str, object], wanted: Sequence[st
             continue
         names = [target] if go[2] else _releases(node, go[1])
         targets += [str(toolchain_module(name, platform)) for name in names for platform in platforms]
-    return get(flags, targets, as_json=False)
+    return get(flags, targets, as_json=False, platforms=platforms)
 
 
 def _releases(node: RunningNode, release: str) -> list[str]:

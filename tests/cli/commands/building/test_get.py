@@ -26,8 +26,8 @@ class FakeNode:
         self.requests: list[tuple[str, Any]] = []
 
     def get(self, _path: str) -> Any:
-        """Answer the progress requests of a command that takes long."""
-        return {}
+        """Answer the requests for progress and for the files that were served."""
+        return {"files": [["example.com/a", "v1.0.0", "mod", 1]]}
 
     def post(self, path: str, body: Any) -> Any:
         self.requests.append((path, body))
@@ -77,9 +77,10 @@ def test_get_waits_for_verification_before_its_node_stops(
 
 
 @pytest.mark.parametrize(("outlives_command", "verified"), [(True, []), (False, ["example.com/a@v1.0.0"])])
-def test_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
+def test_in_ci_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, outlives_command: bool, verified: list[str]
 ) -> None:
+    monkeypatch.setenv("CI", "true")
     node = FakeNode(0, 0, outlives_command=outlives_command)
     monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(node))
     sums = tmp_path / "go.sum"
