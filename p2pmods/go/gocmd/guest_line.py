@@ -1,7 +1,11 @@
 """The lines that point a guest's `go` command at a share or an exported directory until the terminal is closed.
 
-- GOPROXY keeps the guest's own proxies as a fallback. `go` skips the empty entry in `||`, which marks the end of the
-  share's entry, so that a later line replaces it.
+- GOPROXY is `SHARE|PROXIES|CACHE,,OWN`. OWN is the guest's own list, and PROXIES is the same without `direct` or
+  `off`. `go` skips the empty entry, which tells a later line what to replace.
+
+  `SHARE|OWN` would not do. `go` takes "requires a newer Go" for an error of the proxy, and switches toolchains only
+  if the last proxy that it tries has that error too. CACHE, the class's module cache, has it whichever proxy sent the
+  module. It comes after PROXIES, because its version lists are incomplete.
 - GONOPROXY gains every private path, because the share is plain HTTP on someone else's machine. It stays empty if
   there are none: any value changes how `go` resolves `-u=patch` and replaced modules.
 - GOPATH and GOMODCACHE are new for each class. `go` saves tree heads of the checksum database in both, and cannot
@@ -31,17 +35,21 @@ def short_line(url: str) -> str:
 
 def posix_line(url: str) -> str:
     """Return a share's line for sh, bash, zsh, and fish 3.4 or later."""
-    proxy = f'''GOPROXY="{url}||$({_GO_ENV} GOPROXY|sed 's/.*||//')"'''
+    own = f'''GOPROXY="$({_GO_ENV} GOPROXY|sed 's/.*,,//')"'''
+    proxies = """$(echo "$GOPROXY"|sed 's/,[a-z]*$//;y/,/|/')"""
+    proxy = f'GOPROXY="{url}|{proxies}|file://$GOPATH/pkg/mod/cache/download,,$GOPROXY"'
     private = f'GONOPROXY="$({_GO_ENV} {_PRIVATE_LISTS}|grep .|paste -sd, -)"'
-    return _posix([proxy, private], _class_name(url))
+    return f"{_posix([own, private], _class_name(url))} {proxy}"
 
 
 def powershell_line(url: str) -> str:
     """Return a share's line for PowerShell 5.1 or later."""
-    proxy = rf"$env:GOPROXY='{url}||'+($p -replace '.*\|\|')"
+    own = "$p=$p -replace '.*,,'"
+    cache = r"'|file:///'+$env:GOMODCACHE.Replace('\','/').TrimStart('/')+'/cache/download,,'"
+    proxy = f"$env:GOPROXY='{url}|'+($p -replace ',[a-z]*$' -replace ',','|')+{cache}+$p"
     private = "$env:GONOPROXY=$n -ne '' -join ','"
     return _powershell(
-        f"$b,$g,$p,$n=go env GOBIN GOPATH GOPROXY {_PRIVATE_LISTS}", [proxy, private], _class_name(url)
+        f"$b,$g,$p,$n=go env GOBIN GOPATH GOPROXY {_PRIVATE_LISTS}", [own, proxy, private], _class_name(url)
     )
 
 
@@ -83,11 +91,11 @@ def _powershell(read_settings: str, settings: list[str], class_name: str) -> str
         "$env:GOTOOLCHAIN='local'",
         read_settings,
         "$env:GOTOOLCHAIN=$t",
-        *settings,
         "$s=[IO.Path]::PathSeparator",
         "$env:GOBIN=if($b){$b}else{Join-Path $g.Split($s)[0] bin}",
         f"$env:GOPATH=Join-Path $HOME {CACHE_DIRECTORY}/{class_name}",
         "$env:GOMODCACHE=Join-Path $env:GOPATH pkg/mod",
         '$env:PATH+="$s$env:GOBIN"',
+        *settings,
     ]
     return f"&{{{'; '.join(statements)}}}"  # The block keeps the variables local.

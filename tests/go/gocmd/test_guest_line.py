@@ -26,7 +26,7 @@ async def test_line_works_offline_in_a_project_that_needs_a_newer_go(tmp_path: P
     student = Student(tmp_path, shell)
     (student.home / "go.mod").write_text("module m\n\ngo 1.99.0\n")
     found = await student.settings(line(shell))
-    assert found["GOPROXY"] == f"{URL}||off"
+    assert found["GOPROXY"] == f"{URL}|off|file://{found['GOMODCACHE']}/cache/download,,off"
     assert found["GONOPROXY"] == ""
     assert found["GOTOOLCHAIN"] == "auto"
     assert found["GOBIN"] == f"{student.home}/go/bin"
@@ -34,12 +34,13 @@ async def test_line_works_offline_in_a_project_that_needs_a_newer_go(tmp_path: P
 
 
 async def test_own_settings_survive_a_second_line_with_a_new_address(tmp_path: Path, shell: str) -> None:
-    proxies = "http://ada:a&$b@127.0.0.1:1|http://127.0.0.1:2,off"
+    proxies = "http://ada:a&$b@127.0.0.1:1,http://127.0.0.1:2,off"
     student = Student(tmp_path, shell, GOPROXY=proxies, GOBIN="/my bin", GOMODCACHE="/cache", GONOPROXY="*.a.example")
     student.env["GONOSUMDB"] = "b.example,c.example"
     saved = student.env_file.read_text()
     found = await student.settings(line(shell), line(shell), line(shell, MOVED))
-    assert found["GOPROXY"] == f"{MOVED}||{proxies}"
+    assert found["GOPROXY"].startswith(f"{MOVED}|{proxies.removesuffix(',off').replace(',', '|')}|file://")
+    assert found["GOPROXY"].partition(",,")[2] == proxies
     assert set(found["GONOPROXY"].split(",")) == {"*.a.example", "b.example", "c.example"}
     assert found["GONOSUMDB"] == "b.example,c.example"
     assert found["GOBIN"] == "/my bin"
