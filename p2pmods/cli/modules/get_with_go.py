@@ -23,6 +23,7 @@ from p2pmods.go.gocmd.run_go import find_real_go, read_go_env
 from p2pmods.go.gocmd.toolchain_selection import LocalGo, toolchain_module, toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
+from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -92,6 +93,24 @@ class Prefetcher:
         """Return all files that the node has served in the session, including those that `go` requested."""
         served: ServedReport = self._session.node.get(f"served/{self._session.token}")
         return [FileKey(ModuleVersion(path, version), FileKind(kind)) for path, version, kind, _ in served["files"]]
+
+    def download_upgrades(self) -> None:
+        """Add the zips that a project may need once it combines several targets.
+
+        One target may import a module of which another only requires a higher version. `go list -m all` has requested
+        the `.info` of every such version.
+        """
+        served = self.served()
+        imported = {key.module for key in served if key.kind is FileKind.ZIP and not is_toolchain(key.module.path)}
+        versions: dict[str, list[str]] = {}
+        for module in imported:
+            versions.setdefault(module.path, []).append(module.version)
+        selected = {key.module for key in served if key.kind is FileKind.INFO} - imported
+        self._download_files(
+            FileKey(module, FileKind.ZIP)
+            for module in sorted(selected)
+            if sort_versions([module.version, *versions.get(module.path, ())])[0] != module.version
+        )
 
     def download_go_mods(self) -> None:
         """Add the go.mod of each version of which `go` requested only the `.info`, which cannot be verified."""

@@ -12,10 +12,12 @@ import pytest
 import trio
 
 from p2pmods.cli.modules import get_repository
+from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults
 from tests.cli.module_files import ModuleFiles, contents
 from tests.cli.sandbox import read_until
+from tests.shells import Student
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("runs commands in sh")]
 
@@ -41,7 +43,7 @@ class Course:
 
     def publish(self, name, *requires, files=None, go="1.21"):
         module = name if "@" in name else f"example.com/{name}@v1.0.0"
-        required = [f"example.com/{other}@v1.0.0" for other in requires]
+        required = [other if "@" in other else f"example.com/{other}@v1.0.0" for other in requires]
         made = ModuleFiles(self.sandbox.home / "made")
         sums = made.add(module, {"m.go": source(), **(files or {})}, *required, go=go).split()
         version = ModuleVersion(*module.split("@"))
@@ -229,3 +231,36 @@ async def test_share_downloads_the_toolchains_of_exercises_and_tools_for_other_s
         if setting == "local":  # Only `go` itself chooses the newest patch release.
             wanted = {path for path in wanted if "go1.99.1" not in path}
         assert wanted <= set(course.sandbox.upstream.requests)
+
+
+def publish_toolchains(course):
+    programs = {"bin/go": "#!/bin/sh\necho switched\n", "bin/gofmt": "", "pkg/tool/x": "", "lib/x": ""}
+    for system in ("linux", "darwin", "windows"):
+        for cpu in ("amd64", "arm64"):
+            course.publish(f"golang.org/toolchain@v0.0.1-go1.99.0.{system}-{cpu}", files=programs)
+    course.publish("lsp", go="1.99.0")
+
+
+async def test_for_applies_to_the_toolchains_that_were_downloaded_earlier(course):
+    publish_toolchains(course)
+    await course.get("example.com/lsp", GOTOOLCHAIN="auto")
+    async with course.sharing("--for", "windows"):
+        assert "/golang.org/toolchain/@v/v0.0.1-go1.99.0.windows-arm64.zip" in course.sandbox.upstream.requests
+
+
+@pytest.mark.parametrize("dead", ["share", "fallback"])
+async def test_students_line_lets_go_switch_toolchains(course, dead, tmp_path):
+    publish_toolchains(course)
+    urls = dict.fromkeys(("share", "fallback"), course.sandbox.upstream.url) | {dead: "http://127.0.0.1:1"}
+    student = Student(tmp_path, GOPROXY=f"{urls['fallback']},direct", GOSUMDB=course.sandbox.log.verifier_key)
+    line = posix_line(f"{urls['share']}/")
+    assert await student.run(line, "go install example.com/lsp@latest") == "switched\n"
+
+
+async def test_named_modules_can_be_combined(course):
+    course.publish("example.com/log@v1.1.0")
+    course.publish("a", "log", files={"m.go": source("log")})
+    course.publish("b", "example.com/log@v1.1.0")
+    await course.get("example.com/a", "example.com/b")
+    await course.module(".", "a", "b", then=":")
+    await course.assert_works_offline("go mod tidy")

@@ -210,6 +210,8 @@ def fetch_targets(
             failed = prefetcher.get(plan)
             for directory in plan.directories:
                 failed = RepositoryGet(directory, prefetcher, coverage).run(has_branches=not is_ci_job()) | failed
+            if plan.named and len(targets) > 1 and (must_prove or not is_ci_job()):
+                prefetcher.download_upgrades()
             prefetcher.download_go_mods()
         files = prefetcher.served()
         if is_ci_job() and node.outlives_command and pins is not None and not (must_prove or platforms):

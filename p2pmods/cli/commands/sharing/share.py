@@ -9,11 +9,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import click
+from click.core import ParameterSource
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
-from p2pmods.cli.commands.sharing.share_prefetch import prefetch
+from p2pmods.cli.commands.sharing.share_prefetch import prefetch, rehearsed_toolchains
 from p2pmods.cli.options import with_default, with_settings
 from p2pmods.cli.terminal.output import echo, plural, size, table
 from p2pmods.go.gocmd.guest_line import posix_line
@@ -57,7 +58,10 @@ def share(flags: Mapping[str, object], wanted: Sequence[str], systems: str, addr
       p2pmods share
       p2pmods share --get . --get go1.26  # prefetch a project and Go itself
     """
+    has_systems = click.get_current_context().get_parameter_source("systems") is not ParameterSource.DEFAULT
     with leased_node(flags) as node:
+        if has_systems and not wanted and (toolchains := rehearsed_toolchains(node)):
+            prefetch(node, {"data": flags["data"]}, toolchains, systems)  # It reports failures, which stop no class.
         if wanted and (status := prefetch(node, {"data": flags["data"]}, wanted, systems)) != 0:
             return status
         report = node.post("share", {"open": True, "address": address})
