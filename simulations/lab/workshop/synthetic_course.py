@@ -72,7 +72,8 @@ def _publish_toolchains(modules: Path, go: Path) -> None:
     installed = read_go_env(go, ["GOVERSION"], os.environ)["GOVERSION"].split()[0]
     newer = f"go{_NEWER_GO}" + installed[len(f"go{_NEWER_GO}") :]
     go.write_bytes(go.read_bytes().replace(installed.encode(), newer.encode()))
-    script = f'#!/bin/sh\nunset GOROOT\nexec {shlex.quote(str(go))} "$@"\n'
+    script = f'#!/bin/sh\nunset GOROOT GOTOOLCHAIN_INTERNAL_SWITCH_VERSION\nexec {shlex.quote(str(go))} "$@"\n'
     files = {"bin/go": script.encode(), "bin/gofmt": b"", "pkg/tool/README": b"", "lib/README": b""}
-    for system, processor in itertools.product(("linux", "darwin", "windows"), ("amd64", "arm64")):
-        publish(modules, ModuleVersion(TOOLCHAIN_PATH, f"v0.0.1-{newer}.{system}-{processor}"), files)
+    releases = (f"go{_NEWER_GO}.0", newer)
+    for release, system, processor in itertools.product(releases, ("linux", "darwin", "windows"), ("amd64", "arm64")):
+        publish(modules, ModuleVersion(TOOLCHAIN_PATH, f"v0.0.1-{release}.{system}-{processor}"), files)
