@@ -156,6 +156,7 @@ class FileRows:
         """Return the `.mod` files and zips of `modules` that are in the store or module cache but have no proof."""
         sql = (
             "SELECT kind = 'zip' FROM files WHERE path = ? AND version = ? AND kind IN ('mod', 'zip')"
+            " AND sha256 != ''"  # A file in the module cache that nobody has read yet cannot be compared.
             " GROUP BY kind HAVING MAX(proven) = 0"
         )
         found = self._database.read_many(sql, ((module.path, module.version) for module in modules))
