@@ -1,13 +1,16 @@
 """The guests of `p2pmods share` use the ordinary proxy, without the rights of the node's user."""
 
 import random
+import ssl
 import sys
 from contextlib import AsyncExitStack
 
 import pytest
 import trio
+import trustme
 
 from p2pmods.config.values import DiskLimit
+from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
@@ -15,10 +18,13 @@ from p2pmods.node.api import share
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.proxy.maintenance.disk_limit import evictable_zips
 from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.sumdb import ForkableLog
+from p2pmods.testing.upstream import FakeUpstream
 from tests.go.sumdb.reference import BuildFails, GoClient
 from tests.node.api.test_share import cache, request_paths, shared
 from tests.polling import wait_until
 from tests.proxy.fetch.test_upstream_block_check import MALWARE, let_a_day_pass
+from tests.shells import Student
 from tests.world import WIDGET, noise, quick_zip, zip_h1
 
 TEAM = {"swarm": f"room:{bytes(32).hex()}"}  # Only a team's node uses an upstream on loopback for others.
@@ -255,6 +261,27 @@ async def test_go_is_sent_to_the_checksum_database_for_what_the_share_lacks(worl
         for endpoint in ("lookup/example.org/!acme@v2.0.0+incompatible", "tile/8/0/x001/002.p/3"):
             response = await guest.get(f"sumdb/sum.example.org/{endpoint}")
             assert response.headers["location"] == f"https://sum.example.org/{endpoint}"
+
+
+@pytest.mark.go
+@pytest.mark.skipif(sys.platform != "linux", reason="needs SSL_CERT_FILE")
+async def test_student_with_internet_verifies_what_an_offline_share_lacks(world, tmp_path):
+    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+
+    def respond(path):
+        return world.log.respond(path.removeprefix("/sumdb/"))
+
+    async with FakeUpstream(sumdb=respond, tls=tls).running() as database:
+        world.log = ForkableLog(f"127.0.0.1:{database.port}/sumdb", "tests")
+        world.publish()
+        student = Student(tmp_path, GOPROXY=world.upstream.url, GOSUMDB=world.log.verifier_key)
+        student.env["SSL_CERT_FILE"] = str(tmp_path / "ca.pem")
+        async with world.node(offline=True) as node, shared(node) as guest:
+            await student.run(posix_line(str(guest.base_url).rstrip("/")), f"go mod download {WIDGET}")
+        assert f"/sumdb/lookup/{WIDGET}" in database.requests
+        assert world.request_count("/sumdb/") == 0
 
 
 async def test_web_page_cannot_start_a_download(world):

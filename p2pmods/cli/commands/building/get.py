@@ -73,14 +73,7 @@ class GetOutcome:
 @click.option("--build", is_flag=True, help="Also download the packages that teammates have compiled.")
 @json_option
 @with_settings
-def get(
-    flags: Mapping[str, object],
-    targets: Sequence[str],
-    *,
-    build: bool = False,
-    as_json: bool,
-    platforms: Sequence[LocalGo] = (),
-) -> int:
+def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = False, as_json: bool) -> int:
     """Downloads modules into the node's cache, so that you and your peers can build offline later. It does not change
     go.mod.
 
@@ -92,6 +85,18 @@ def get(
       p2pmods get golang.org/x/text@v0.3.0  # a module and its dependencies
       p2pmods get . --build                 # also teammates' compiled packages
     """
+    return get_targets(flags, targets, build=build, as_json=as_json)
+
+
+def get_targets(
+    flags: Mapping[str, object],
+    targets: Sequence[str],
+    *,
+    build: bool = False,
+    as_json: bool = False,
+    platforms: Sequence[LocalGo] = (),
+) -> int:
+    """Download `targets`, print the result and return the exit status. See `fetch_targets` for `platforms`."""
     with fetch_targets(flags, targets, unblocks=True, platforms=platforms) as outcome:
         compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):

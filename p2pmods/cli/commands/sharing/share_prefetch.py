@@ -11,7 +11,7 @@ from p2pmods.base.errors import UsageError, UserError, describe_error, printable
 from p2pmods.builds.projects.required_files import installed_go
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.cli.commands.building.get import get
+from p2pmods.cli.commands.building.get import get_targets
 from p2pmods.cli.terminal.output import with_retry_hint
 from p2pmods.go.gocmd.toolchain_selection import LocalGo, newest, toolchain_module, toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -47,7 +47,7 @@ def prefetch(node: RunningNode, flags: Mapping[str, object], wanted: Sequence[st
             continue
         names = [target] if go[2] else _releases(node, go[1])
         targets += [str(toolchain_module(name, platform)) for name in names for platform in platforms]
-    return get(flags, targets, as_json=False, platforms=platforms)
+    return get_targets(flags, targets, platforms=platforms)
 
 
 def rehearsed_toolchains(node: RunningNode) -> list[str]:
