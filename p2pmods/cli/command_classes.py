@@ -170,7 +170,7 @@ class CommandGroup(DocumentedCommand, click.Group):
 class AppGroup(CommandGroup):
     """The `p2pmods` command. Its help lists the commands in `sections`, and `help --all` adds `more_sections`.
 
-    For a name in _COMMAND_HINTS, it fails with a hint that names the right command.
+    For a name in _COMMAND_HINTS, it fails with a hint that names the right command. `team join` is `join`.
     """
 
     def __init__(self, *args: Any, sections: Sections, more_sections: Sections, **kwargs: Any) -> None:
@@ -196,6 +196,8 @@ class AppGroup(CommandGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[:2] == ["team", "join"]:
+            args = args[1:]
         if args and args[0] in _COMMAND_HINTS:
             advice, command = _COMMAND_HINTS[args[0]]
             raise UsageError(f"unknown command {args[0]!r}\nhint: {advice} with `{suggest(command)}`")

@@ -12,10 +12,11 @@ from p2pmods.config.policy.rules import Rules
 from p2pmods.config.team_policy import parse_policy
 from p2pmods.config.tickets import LABEL, MAX_LIFETIME
 from p2pmods.config.values import parse_peers
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.request_body import Body, invalid_field, rejecting_value_errors
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable
 
     from p2pmods.base.reports.team import DeniedNeeds
     from p2pmods.builds.projects.reports import ProjectReports
@@ -55,23 +56,35 @@ async def edit_team(admin: Administration, projects: ProjectReports, body: Body)
                 if action == "set_policy":
                     replaced = body.field("replaced", str) if "replaced" in body else None
                     return {"told": await admin.set_policy(text, replaced)}
-                return {"denied": await trio.to_thread.run_sync(_denied_needs, policy, projects, admin)}
+                return await trio.to_thread.run_sync(
+                    _preview, policy, Patterns(body.field("dropped", str, "")), projects, admin
+                )
     raise BadRequest('invalid request: unknown "action"')
 
 
-def _denied_needs(policy: TeamPolicy, projects: ProjectReports, admin: Administration) -> list[DeniedNeeds]:
-    """Return the versions that `policy` would deny to this machine's projects and the announced ones. Blocks."""
+def _preview(
+    policy: TeamPolicy, dropped: Patterns, projects: ProjectReports, admin: Administration
+) -> dict[str, list[DeniedNeeds]]:
+    """Return the versions in the team's projects that `policy` would deny, or no longer share. Blocks."""
     rules = Rules(policy.deny, policy.allow)
-    needs: dict[str, Iterable[Need]] = dict(projects.announced(admin.name))
+    needs: dict[str, list[Need]] = {node: list(own) for node, own in dict(projects.announced(admin.name)).items()}
     needs[admin.node_id] = [need for project in projects.projects.all() for need in project.build]
 
     @cache
     def is_denied(need: Need) -> bool:
         return need.is_zip and rules.covers(need.path) and rules.denial(need.key.module) is not None
 
-    denied = {node: sorted({str(need.key.module) for need in filter(is_denied, own)}) for node, own in needs.items()}
+    @cache
+    def is_unshared(need: Need) -> bool:
+        return need.is_zip and dropped.matches(need.path) and not policy.private.matches(need.path)
+
+    return {"denied": _matching(needs, is_denied), "unshared": _matching(needs, is_unshared)}
+
+
+def _matching(needs: dict[str, list[Need]], matches: Callable[[Need], bool]) -> list[DeniedNeeds]:
+    found = {node: sorted({str(need.key.module) for need in filter(matches, own)}) for node, own in needs.items()}
     return [
         {"node_id": node, "count": len(names), "versions": names[:MAX_DENIED_NAMES]}
-        for node, names in denied.items()
+        for node, names in found.items()
         if names
     ]

@@ -96,7 +96,11 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
         config = load_settings({"data": str(directory)}, show_notices=False)
         for warning in rule_warnings(replace(config, deny=policy.deny, allow=policy.allow)):
             warn(str(warning))
-        _print_denied(node.post(route, {"action": "preview_policy", "text": text})["denied"], report)
+        dropped = subtract_patterns(parse_policy(old).private, policy.private)
+        preview = node.post(route, {"action": "preview_policy", "text": text, "dropped": str(dropped)})
+        _print_denied(preview["denied"], report)
+        if dropped:
+            _print_unshared(dropped, preview.get("unshared", []), report)
         _warn_of_ci_values(added, report)
         print_last_contact(report)
         require_yes(skip=skip_confirmation)
@@ -129,13 +133,27 @@ def _print_denied(denied: list[DeniedNeeds], report: TeamReport) -> None:
         echo("\nNo known project in the team needs a version that this policy denies.")
         return
     echo(f"\nProjects on {plural(len(denied), 'machine')} need versions that this policy denies:")
+    _print_needs(denied, report)
+
+
+def _print_unshared(dropped: Patterns, unshared: list[DeniedNeeds], report: TeamReport) -> None:
+    if unshared:
+        echo(f"\nProjects on {plural(len(unshared), 'machine')} need modules that the team would no longer share:")
+        _print_needs(unshared, report)
+    warn(
+        f"this policy stops the whole team from sharing {printable(str(dropped), 300)}\n"
+        f"hint: to keep sharing, copy the `private` line from the output of `{suggest('team policy')}` into the file"
+    )
+
+
+def _print_needs(needs: list[DeniedNeeds], report: TeamReport) -> None:
     names = labels(report)
     rows = [
         (
             names.get(item["node_id"], item["node_id"]),
             ", ".join(item["versions"]) + f" and {more:,} more" * (more > 0),
         )
-        for item in denied
+        for item in needs
         for more in [item["count"] - len(item["versions"])]
     ]
     print_messages(table(sorted(rows), indent="  "))

@@ -129,7 +129,7 @@ async def _lists(user, count):
 
 async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consent(machine):
     ann, bob = machine("ann"), machine("bob")
-    await bob.set_up("join", (await create(ann))[0])
+    await bob.set_up("team", "join", (await create(ann))[0])
     project, file = ann.sandbox.project(GREET), ann.home / "policy.toml"
     await succeeds(ann, "get", str(project))
     rule = f'[[deny]]\nmodule = "{GREET.path}"\n'
@@ -150,6 +150,9 @@ async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consen
     output = await ann.set_up("team", "policy", "set", str(file))
     assert all(part in output for part in ("+[[deny]]", f"  {GREET}", "sent to 1 online teammate"))
     assert await succeeds(bob, "team", "policy") == text
+    file.write_text(rule)
+    unconfirmed = await ann.run("team", "policy", "set", str(file))
+    assert "stops the whole team from sharing git.corp.example" in unconfirmed.err
     file.write_text(text, "utf-16", newline="\r\n")
     assert "already has" in await succeeds(ann, "team", "policy", "set", str(file))
     assert "policy accept" in (await bob.run("status")).out
