@@ -517,6 +517,12 @@ def _to_json(saved: _Saved) -> dict[str, Any]:
     }
 
 
+def saved_directories(data: Path) -> list[Path]:
+    """Return the directories of the saved projects, without a node. Raises BrokenFile."""
+    saved = read_json(data / FILE_NAME, MAX_FILE_SIZE, _parse) or _Saved()
+    return [Path(project.directory) for project in saved.projects]
+
+
 def _read(file: Path) -> _Saved:
     """Return the file's contents, which are empty if it is missing or damaged."""
     try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -16,8 +17,10 @@ from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
+from p2pmods.cli.doctor.build_files import check_build_files
 from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
+from p2pmods.cli.doctor.wsl import nat_problem
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.refused_versions import refused_in_projects
 from p2pmods.cli.options import data_option, json_option
@@ -189,6 +192,10 @@ def problems_of(report: StatusReport, data: Path) -> list[Finding]:
         text = "`go` cannot download while you are logged out, because lingering is disabled for your account"
         findings.append(notice("lingering", text, f"run `{suggest('init')}`, or {lingering.advice('enable')}"))
     findings[:0] = check_open_programs(data)
+    findings += check_build_files(data, report["go"])
+    is_alone = report["api"] is not None and any(not team["members"] for team in teams(report["swarms"]))
+    if is_alone and (problem := nat_problem()) is not None:
+        findings.append(replace(notice("WSL", problem), is_latent=True))
     if report["api"] is not None and not any(finding.name == "commands" for finding in findings):
         findings += check_group(data)
     if report["api"] is None and teams(report["swarms"]):

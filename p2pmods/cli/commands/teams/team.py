@@ -18,6 +18,7 @@ from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.teams.team_plan import choose_team
+from p2pmods.cli.doctor.wsl import nat_problem
 from p2pmods.cli.options import data_option, json_option, print_group_help, team_option, with_default
 from p2pmods.cli.report.mesh import state_text
 from p2pmods.cli.terminal.output import (
@@ -29,6 +30,7 @@ from p2pmods.cli.terminal.output import (
     plural,
     print_messages,
     table,
+    warn,
 )
 from p2pmods.config.joined_swarms import no_administrator_error
 from p2pmods.config.machine_labels import node_label, short_id
@@ -138,7 +140,7 @@ def invite(
         body = {"action": "invite", "lifetime": lifetime, "label": ci or "", "addresses": addresses}
         issued: IssuedInvite = node.post(f"teams/{report['name']}", body)
     if ci is None:
-        print_invite(issued)
+        print_invite(issued, has_other_address=bool(hosts or teammates(report)))
         return
     echo_err(
         "Set P2PMODS_SWARM to this value in your CI jobs. Anyone who has it can download the team's modules, so keep "
@@ -157,7 +159,9 @@ def _revoke_invites(node: RunningNode, report: TeamReport) -> None:
     echo(f"hint: check in `{suggest('team list')}` that no unknown machine has joined")
 
 
-def print_invite(issued: IssuedInvite) -> None:
+def print_invite(issued: IssuedInvite, *, has_other_address: bool = False) -> None:
+    if not has_other_address and (problem := nat_problem()) is not None:
+        warn(str(problem))
     until = date(issued["expires"] or 0)
     echo(f"Run this on each teammate's machine. Anyone who has the invite can join until {until}, so keep it secret:")
     print(f"p2pmods join {issued['invite']}", flush=True)  # Never wrap the invite.

@@ -1,0 +1,155 @@
+"""Find the Makefiles and `.envrc` files whose use of GOPROXY conflicts with the node. They are read, never run."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.errors import P2pmodsError, describe_error
+from p2pmods.base.system.files import read_regular
+from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.health import Finding, failed, notice
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from p2pmods.base.reports.status import GoReport
+
+MAX_FILE_SIZE: Final = 1 << 20  # bytes
+TIMEOUT: Final = 5.0  # seconds for all files, because a project may be on an unreachable network drive
+_CHECK: Final = "Makefiles"
+_NAMES: Final = re.compile(r"(GNUm|[Mm])akefile(\.common)?|.*\.mk|\.envrc")
+_COMMENT: Final = re.compile(r"(?<!\S)#.*")
+_ASSIGNMENT: Final = re.compile(r"\bGOPROXY[ \t]{0,80}[:?]{0,2}=[ \t]{0,80}(.{0,200})")
+# These values keep the node, or use no proxy at all.
+_HARMLESS: Final = re.compile(
+    r"""["']?(off\b|direct\b|file:|\$[({]?GOPROXY(?![\w:-])|[$`]\S+ (\S+ )?env GOPROXY|["']?$)"""
+)
+_SAVED_VALUE: Final = re.compile(r"\benv GOPROXY\b(?![=])")
+_IF_EMPTY: Final = re.compile(r"ifeq ?\(\$\(GOPROXY\), ?\)|ifndef GOPROXY")
+_EXPORT: Final = re.compile(
+    r"^[ \t]*export(?:[ \t].{0,500}\bGOPROXY\b|[ \t]*$)|^\.EXPORT_ALL_VARIABLES", re.MULTILINE
+)
+_NO_PROXY: Final = re.compile(r"\bGONOPROXY[ \t]{0,80}[:?]{0,2}=")
+_CONTAINER: Final = re.compile(r"\b(docker|podman|buildah)\b|--build-arg", re.IGNORECASE)
+_QUOTED: Final = re.compile(r""""[^"]*"|'[^']*'""")
+_EXPANSION: Final = re.compile(r"\$[({]GOPROXY[)}]|\$\(shell \S{1,80} env GOPROXY\)")
+
+
+def check_build_files(data: Path, go: GoReport) -> list[Finding]:
+    """Check the current repository and, if private paths could leak, the node's projects too."""
+    if not go["uses_node"]:
+        return []
+    findings: list[Finding] = []
+
+    def check() -> None:
+        try:
+            for finding in _findings(data, is_strict=go["strict"]):
+                findings.append(finding)  # noqa: PERF402  # The earlier ones count even if a later file blocks.
+        except (OSError, P2pmodsError) as error:
+            findings.append(_unchecked(describe_error(error)))
+
+    thread = threading.Thread(target=check, daemon=True)
+    thread.start()
+    thread.join(TIMEOUT)
+    return [*findings, _unchecked("a directory does not respond")] if thread.is_alive() else findings
+
+
+def _findings(data: Path, *, is_strict: bool) -> Iterator[Finding]:
+    may_leak = GoSettings(os.environ).get("GONOPROXY") == VIA_NODE
+    here = _directories([Path.cwd()])
+    for directory in here | _directories(_known_projects(data) if may_leak else ()):
+        try:
+            for path, text in _read_build_files(directory):
+                if may_leak and replaces_proxy(text):
+                    yield _leak(path)
+                if directory in here and breaks_containers(text, is_strict=is_strict):
+                    yield _container(path)
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            yield _unchecked(f"{directory}: {describe_error(error)}")
+
+
+def _known_projects(data: Path) -> list[Path]:
+    from p2pmods.builds.projects.registry import saved_directories
+
+    return saved_directories(data)
+
+
+def _directories(projects: Iterable[Path]) -> dict[Path, None]:
+    """Return each project's directory, and those above it in the same repository."""
+    found: dict[Path, None] = {}
+    for project in projects:
+        upward = [project, *project.parents]
+        top = next((index for index, path in enumerate(upward) if os.path.lexists(path / ".git")), 0)
+        found |= dict.fromkeys(upward[: top + 1])
+    return found
+
+
+def _read_build_files(directory: Path) -> Iterator[tuple[Path, str]]:
+    for path in sorted(directory.iterdir()):
+        if _NAMES.fullmatch(path.name) and path.is_file():
+            yield path, read_regular(path, MAX_FILE_SIZE).decode("utf-8", "replace")
+
+
+def _statements(text: str) -> str:
+    return _COMMENT.sub("", text.replace("\r\n", "\n").replace("\\\n", " "))
+
+
+def replaces_proxy(text: str) -> bool:
+    """Report whether the file runs `go` with a proxy of its own, but with the saved GONOPROXY."""
+    text = _statements(text)
+    lines = text.splitlines()
+    if any(_NO_PROXY.search(line) and not line.startswith("\t") for line in lines):
+        return False
+    is_exported, reads_saved = bool(_EXPORT.search(text)), bool(_SAVED_VALUE.search(text))
+    is_passed = is_exported or any(
+        line.startswith("\t") and _EXPANSION.search(line) and not _CONTAINER.search(line) for line in lines
+    )
+    for previous, line in zip(["", *lines], lines, strict=False):
+        assignment = _ASSIGNMENT.search(line)
+        if assignment is None or _HARMLESS.match(assignment[1]) or _CONTAINER.search(line) or _NO_PROXY.search(line):
+            continue
+        is_unused_default = reads_saved and _IF_EMPTY.search(previous)
+        if not is_unused_default and (is_passed or not line.lstrip(" ").startswith("GOPROXY")):
+            return True
+    return False
+
+
+def breaks_containers(text: str, *, is_strict: bool) -> bool:
+    """Report whether the file gives a container the saved GOPROXY in a way that cannot work.
+
+    A container cannot reach the node's loopback address. It can use the fallback, unless a shell reads the `|`.
+    """
+    text = _statements(text)
+    if not _SAVED_VALUE.search(text):
+        return False
+    lines = [line for line in text.splitlines() if "GOPROXY" in line and _CONTAINER.search(line)]
+    return any(is_strict or _EXPANSION.search(_QUOTED.sub("", line)) for line in lines)
+
+
+def _leak(path: Path) -> Finding:
+    line = (
+        'export GONOPROXY="$(go env GOPRIVATE)"'
+        if path.name == ".envrc"
+        else "export GONOPROXY := $(shell go env GOPRIVATE)"
+    )
+    text = f"{path} sets GOPROXY, so `go` sends private module paths to that proxy"
+    return failed(_CHECK, text, f"remove that setting, or add the line `{line}`")
+
+
+def _container(path: Path) -> Finding:
+    text = f"{path} passes your GOPROXY to a container, which cannot reach the node at that address"
+    advice = "pass your usual proxy instead, or the address that `p2pmods config set docker true` prints"
+    return replace(notice(_CHECK, text, advice), is_latent=True)
+
+
+def _unchecked(reason: str) -> Finding:
+    finding = notice(_CHECK, f"not all were checked ({reason})", "make sure that none of them sets GOPROXY")
+    return replace(finding, is_latent=True)
