@@ -25,7 +25,8 @@ MAX_VERSION: Final = 4096  # Characters. A version becomes part of a URL and of 
 MAX_SHARED_ORIGIN: Final = 4096  # Bytes of JSON. An Origin typically has about 150.
 
 _RFC3339: Final = re.compile(
-    r"([0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2})(?:\.[0-9]{1,32})?(?:Z|([+-])([0-9]{2}):([0-9]{2}))"
+    r"([0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2})"  # Unlike Go, newer Pythons accept 24:00:00.
+    r"(?:\.[0-9]{1,32})?(?:Z|([+-])([0-9]{2}):([0-9]{2}))"
 )
 # The fields of cmd/go's codehost.Origin, which are all strings. Any other type makes the `go` command reject the
 # whole response.

@@ -237,6 +237,6 @@ def _create_in_system_temp() -> IO[bytes]:
 
 def _create_in_memory() -> IO[bytes]:
     """Create an in-memory file. Raises OSError, which it always does on systems other than Linux."""
-    if sys.platform != "linux":
+    if sys.platform != "linux" or not hasattr(os, "memfd_create"):  # A Python that was built for old glibc lacks it.
         raise OSError(errno.ENOSYS, "in-memory files are not supported")
     return os.fdopen(os.memfd_create("p2pmods"), "r+b", buffering=0)
