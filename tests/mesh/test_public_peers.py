@@ -6,6 +6,7 @@ import contextlib
 import os
 import socket
 import ssl
+import sys
 from collections import deque
 from typing import TYPE_CHECKING
 
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.mesh.links.pool import Links
+
+needs_loopback_subnet = pytest.mark.skipif(sys.platform == "darwin", reason="uses a second loopback address")
 
 
 def client_context(directory: Path, *, alpn: str = ALPN) -> ssl.SSLContext:
@@ -171,6 +174,7 @@ async def test_dial_to_an_unresponsive_host_times_out(tmp_path: Path) -> None:
                 await ann.dial(endpoint, deadline=trio.current_time() + 0.01)
 
 
+@needs_loopback_subnet
 async def test_flood_from_one_address_does_not_lock_out_members(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
         ann, bob = (
@@ -191,6 +195,7 @@ async def test_flood_from_one_address_does_not_lock_out_members(tmp_path: Path) 
                 sock.close()
 
 
+@needs_loopback_subnet
 async def test_idle_half_open_connections_are_evicted_for_new_ones(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
         ann, bob = await pools.start(limits=LinkLimits(max_half_open=20)), await pools.start()
