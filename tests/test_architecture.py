@@ -134,6 +134,11 @@ def test_sans_io_packages_import_no_io_modules() -> None:
     assert find_imports(imports_io) == []
 
 
+def test_the_flawed_parts_of_the_cryptography_version_for_intel_macs_are_unused() -> None:
+    flawed = ("pkcs7", "x509.verification", "PolicyBuilder")
+    assert [path for path in MODULES if any(name in text_of(path) for name in flawed)] == []
+
+
 def test_modules_stay_small() -> None:
     assert [path for path in MODULES if len(text_of(path).splitlines()) > MAX_LINES] == []
 
