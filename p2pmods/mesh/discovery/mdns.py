@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import sys
 import time
 from collections import deque
 from dataclasses import dataclass
@@ -29,7 +30,7 @@ from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from zeroconf import ServiceStateChange, Zeroconf
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
@@ -108,6 +109,7 @@ def _may_be_dialed(host: str, local_addresses: LocalAddresses) -> bool:
 
 
 QUERY_TIMEOUT_MS: Final = 2000  # milliseconds
+_HAS_DUAL_STACK_MULTICAST: Final = sys.platform in ("linux", "win32")
 
 log = structlog.get_logger()
 
@@ -173,47 +175,74 @@ class MdnsSession:
             self._loop.call_soon_threadsafe(self._woken.set)
 
     async def _main(self) -> None:
+        while not self._stopped:
+            async with contextlib.AsyncExitStack() as stack:
+                await self._serve(await self._open(stack))
+
+    async def _open(self, stack: contextlib.AsyncExitStack) -> dict[str, AsyncZeroconf]:
+        """Start the library for each of the `_socket_groups`. IPv6 may fail if IPv4 works."""
         from zeroconf.asyncio import AsyncZeroconf
 
-        zeroconf = AsyncZeroconf(interfaces=list(self._local_addresses.multicast))
-        try:
-            await zeroconf.zeroconf.async_wait_for_start()
-            _check_senders(zeroconf.zeroconf, self._local_addresses)
-            await self._serve(zeroconf)
-        finally:
-            await zeroconf.async_close()
+        instances, errors = {}, []
+        for family, addresses in _socket_groups(self._local_addresses).items():
+            try:
+                instance = instances[family] = AsyncZeroconf(interfaces=addresses)
+            except (OSError, RuntimeError) as error:
+                errors.append(error)
+                continue
+            stack.push_async_callback(instance.async_close)
+            await instance.zeroconf.async_wait_for_start()
+        # An adapter with only IPv6 often leads nowhere, so it must not hide a failure of IPv4.
+        if errors and "IPv4" not in instances:
+            raise errors[0]
+        _check_senders(instances.values(), self._local_addresses)
+        return instances
 
-    async def _serve(self, zeroconf: AsyncZeroconf) -> None:
-        browser = self._browse(zeroconf.zeroconf)
-        is_announced = await self._register(zeroconf, is_announced=False)
+    async def _serve(self, instances: Mapping[str, AsyncZeroconf]) -> None:
+        """Announce and browse until the session is stopped, or the network needs other instances."""
+        browsers = {family: self._browse(instance.zeroconf) for family, instance in instances.items()}
+        is_announced = await self._register(instances.values(), is_announced=False)
         self._listener.report_started()
         while not self._stopped:
+            await self._wait_until_woken(instances.values())
+            if self._network_changed and not self._stopped:
+                self._network_changed = False
+                groups = _socket_groups(self._local_addresses)
+                if groups.keys() != instances.keys():
+                    break
+                for family, instance in instances.items():
+                    await browsers[family].async_cancel()
+                    await instance.async_update_interfaces(groups[family])
+                    if is_announced:
+                        await instance.async_update_service(self._info())
+                    browsers[family] = self._browse(instance.zeroconf)
+                _check_senders(instances.values(), self._local_addresses)
+            is_announced = await self._register(instances.values(), is_announced=is_announced)
+        for family, instance in instances.items():
+            await browsers[family].async_cancel()
+            if self._stopped:
+                self._send_goodbye(instance.zeroconf)
+            else:  # The node is staying, so keep the library from sending a goodbye when it closes.
+                instance.zeroconf.generate_unregister_all_services()
+
+    async def _wait_until_woken(self, instances: Collection[AsyncZeroconf]) -> None:
+        while not self._woken.is_set():
             try:
                 await asyncio.wait_for(self._woken.wait(), self._limits.recheck_interval)
             except TimeoutError:
-                self._resolve_again(zeroconf.zeroconf)
-                continue
-            self._woken.clear()
-            if self._network_changed and not self._stopped:
-                self._network_changed = False
-                await browser.async_cancel()
-                await zeroconf.async_update_interfaces(list(self._local_addresses.multicast))
-                _check_senders(zeroconf.zeroconf, self._local_addresses)
-                if is_announced:
-                    await zeroconf.async_update_service(self._info())
-                browser = self._browse(zeroconf.zeroconf)
-            is_announced = await self._register(zeroconf, is_announced=is_announced)
-        await browser.async_cancel()
-        self._send_goodbye(zeroconf.zeroconf)
+                for instance in instances:
+                    self._resolve_again(instance.zeroconf)
+        self._woken.clear()
 
-    async def _register(self, zeroconf: AsyncZeroconf, *, is_announced: bool) -> bool:
+    async def _register(self, instances: Iterable[AsyncZeroconf], *, is_announced: bool) -> bool:
         """Start or withdraw the announcement as requested, and return whether the node is now announced."""
         announces = self._announces
-        if announces and not is_announced:
-            # The name is derived from a key and so is unique. Skip the slow probe for name conflicts.
-            await zeroconf.async_register_service(self._info(), cooperating_responders=True, strict=False)
-        elif is_announced and not announces:
-            self._send_goodbye(zeroconf.zeroconf)
+        for instance in instances:
+            if announces and not is_announced:
+                # The name is derived from a key and so is unique. Skip the slow probe for name conflicts.
+                await instance.async_register_service(self._info(), cooperating_responders=True, strict=False)
+            elif is_announced and not announces:
+                self._send_goodbye(instance.zeroconf)
         return announces
 
     def _browse(self, zeroconf: Zeroconf) -> AsyncServiceBrowser:
@@ -282,8 +311,21 @@ class MdnsSession:
             self._resolve(zeroconf, name)
 
 
-def _check_senders(zeroconf: Zeroconf, local_addresses: LocalAddresses) -> None:
-    if not zeroconf.engine.senders:
+def _socket_groups(local_addresses: LocalAddresses) -> dict[str, list[str]]:
+    """Group the multicast addresses that can share a listening socket, and so one instance of the library.
+
+    macOS and the BSDs cannot join an IPv4 multicast group on a dual-stack socket, and the library only logs that.
+    """
+    if _HAS_DUAL_STACK_MULTICAST:
+        return {"dual-stack": list(local_addresses.multicast)}
+    groups: dict[str, list[str]] = {}
+    for address in local_addresses.multicast:
+        groups.setdefault("IPv6" if ":" in address else "IPv4", []).append(address)
+    return groups
+
+
+def _check_senders(instances: Iterable[AsyncZeroconf], local_addresses: LocalAddresses) -> None:
+    if not any(instance.zeroconf.engine.senders for instance in instances):
         raise OSError("no network interface supports multicast")
     ipv4 = [address for address in local_addresses.multicast if ":" not in address]
     if ipv4 and all(map(macos.is_local_network_blocked, ipv4)):  # zeroconf would only log this problem.

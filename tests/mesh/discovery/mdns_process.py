@@ -1,6 +1,6 @@
 """A helper process that runs only mDNS discovery in a network namespace, and prints what it finds.
 
-Usage: `python -m tests.mesh.discovery.mdns_process NODE-ID TAG PORT`. It exits after TIMEOUT, and prints these lines:
+Usage: `python -m tests.mesh.discovery.mdns_process NODE-ID TAG PORT [mac]`. It prints these lines until TIMEOUT:
 
 - `at HOST…` at the start and whenever its addresses change;
 - `heard NODE-ID HOST… SECONDS` for each hint, with the time since the process started;
@@ -9,11 +9,14 @@ Usage: `python -m tests.mesh.discovery.mdns_process NODE-ID TAG PORT`. It exits 
 
 from __future__ import annotations
 
+import errno
+import socket
 import sys
 import time
 
 import trio
 
+from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_interfaces, select_addresses
 from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
@@ -60,5 +63,14 @@ async def _print_problem(mdns: Mdns) -> None:
     print_line("problem", mdns.statistics().problem)
 
 
+def setsockopt_on_macos(sock: socket.socket, level: int, *arguments: object) -> None:
+    if sock.family == socket.AF_INET6 and level == socket.IPPROTO_IP:
+        raise OSError(errno.EINVAL, "Invalid argument")
+    socket.SocketType.setsockopt(sock, level, *arguments)
+
+
 if __name__ == "__main__":
+    if "mac" in sys.argv[4:]:
+        socket.socket.setsockopt = setsockopt_on_macos
+        mdns_module._HAS_DUAL_STACK_MULTICAST = False
     trio.run(main, sys.argv[1], sys.argv[2], int(sys.argv[3]))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.mesh.samples import ANN, BOB
+from tests.mesh.samples import ANN, BOB, EVE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -66,11 +66,11 @@ class Lan:
         end = f"{machine}-{cable}"[:15]
         self.run("switch", "ip", "link", "add", end, "type", "veth", "peer", cable, "netns", f"{self.name}-{machine}")
         self.run("switch", "ip", "link", "set", end, "master", "bridge", "up")
-        self.run(machine, "ip", "address", "add", address, "dev", cable)
+        self.run(machine, "ip", "address", "add", address, "dev", cable, *(["nodad"] if ":" in address else []))
         self.run(machine, "ip", "link", "set", cable, "up")
 
-    def start(self, machine: str, node_id: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "tests.mesh.discovery.mdns_process", node_id, self.name, "4000"]
+    def start(self, machine: str, node_id: str, *options: str) -> subprocess.Popen[str]:
+        command = [sys.executable, "-m", "tests.mesh.discovery.mdns_process", node_id, self.name, "4000", *options]
         node = subprocess.Popen(
             ["ip", "netns", "exec", f"{self.name}-{machine}", *command], stdout=subprocess.PIPE, text=True, cwd=ROOT
         )
@@ -157,6 +157,22 @@ def test_machine_connected_later_is_found(lan: Lan) -> None:
     lan.plug_in("bob", "10.77.0.2/24")
     read_until(bob, "at", "10.77.0.2")
     read_until(ann, "heard", BOB, "10.77.0.2")
+
+
+@pytest.mark.parametrize("is_plugged_in_later", [False, True])
+def test_mac_with_an_ipv6_only_adapter_finds_peers_on_both_networks(lan: Lan, is_plugged_in_later: bool) -> None:
+    if not is_plugged_in_later:
+        lan.plug_in("bob", "fd77::2/64", cable="eth1")
+    bob = lan.start("bob", BOB, "mac")
+    read_until(bob, "at", "10.77.0.2")
+    if is_plugged_in_later:
+        lan.plug_in("bob", "fd77::2/64", cable="eth1")
+        read_until(bob, "at", "10.77.0.2", "fd77::2")
+    lan.namespace("eve")
+    lan.plug_in("eve", "fd77::3/64")
+    for machine, node_id in (("ann", ANN), ("eve", EVE)):
+        read_until(lan.start(machine, node_id), "heard", BOB)
+        read_until(bob, "heard", node_id)
 
 
 def test_container_bridge_is_not_published(lan: Lan) -> None:
