@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from p2pmods.base.httpd.socket_table import SocketEndpoints
 
 EDITORS: Final = ("gopls",)  # programs that run `go` commands continually
+# Programs that make the connections of containers in a virtual machine.
+_FORWARDERS: Final = ("com.docker.", "vpnkit", "OrbStack", "limactl", "gvproxy", "qemu-")
 # Raised when a process has exited or may not be inspected.
 PROCESS_ERRORS: Final = (psutil.Error, *EXITING_PROCESS_ERRORS)
 
@@ -70,22 +72,24 @@ class GoProcesses:
     def explain(self, endpoints: SocketEndpoints) -> tuple[Obstacle | None, psutil.Process | None]:
         """Return why `find` rejects a client that is written in Go, and its process if that can be found.
 
-        The obstacle is None if the client has exited, or the system does not say who owns a socket.
+        The obstacle is None if the client has exited.
         """
         user, inode = client_socket(endpoints)
-        if not inode:
+        if not _is_connected(endpoints):
             return None, None
-        if user != os.geteuid():
+        if user is not None and user != os.geteuid():
             return Obstacle.USER, None
         process = self._owner(endpoints, inode, _go_pids())
-        if process is None and any(map(_has_other_group, _go_pids())):  # A search of all processes would fail too.
+        # A search of all processes would fail too.
+        if process is None and inode and any(map(_has_other_group, _go_pids())):
             return Obstacle.GROUP, None
         process = process or self._owner(endpoints, inode, reversed(psutil.pids()))
-        if process is None:
-            return Obstacle.HIDDEN if client_socket(endpoints)[1] else None, None
-        with suppress(*PROCESS_ERRORS):
-            return Obstacle.NAME if is_same_user_and_namespace(process) else Obstacle.SANDBOX, process
-        return None, None
+        if process is not None:
+            obstacle = _obstacle_of(process)
+            return obstacle, None if obstacle in (None, Obstacle.USER) else process
+        if user is None and any(map(_has_other_user, _go_pids())):
+            return Obstacle.USER, None
+        return Obstacle.HIDDEN if _is_connected(endpoints) else None, None
 
     def _owner(self, endpoints: SocketEndpoints, inode: int | None, pids: Iterable[int]) -> psutil.Process | None:
         """Return the process among `pids` that has the client's socket."""
@@ -97,6 +101,38 @@ class GoProcesses:
                 if wanted in sockets:
                     return psutil.Process(pid)
         return None
+
+
+def _is_connected(endpoints: SocketEndpoints) -> bool:
+    """Report whether the client still has its socket. Where the system does not say, the node's own end does."""
+    if (inode := client_socket(endpoints)[1]) is not None:
+        return inode != 0
+    with suppress(*PROCESS_ERRORS):
+        return (endpoints.server, endpoints.client) in _connections(os.getpid(), psutil.CONN_ESTABLISHED)
+    return False
+
+
+def _obstacle_of(process: psutil.Process) -> Obstacle | None:
+    """Return why the node cannot inspect the process that has a client's socket, or None if it has exited."""
+    if _has_other_user(process.pid):
+        return Obstacle.USER
+    with suppress(*PROCESS_ERRORS):
+        if not is_same_user_and_namespace(process) or process_name(process.pid).startswith(_FORWARDERS):
+            return Obstacle.SANDBOX
+        return Obstacle.NAME
+    return Obstacle.HIDDEN if is_alive(process) else None
+
+
+def _has_other_user(pid: int) -> bool:
+    with suppress(*PROCESS_ERRORS):
+        return psutil.Process(pid).username() != psutil.Process().username()
+    return False
+
+
+def is_hidden(process: psutil.Process, endpoints: SocketEndpoints) -> bool:
+    """Report whether the system hides the directory, arguments or environment of a client that is still connected."""
+    command = read_go_command(process, {})
+    return (command is None or not command.environment) and is_alive(process) and _is_connected(endpoints)
 
 
 def _has_other_group(pid: int) -> bool:
@@ -219,7 +255,9 @@ def _socket_inodes(pid: int) -> Iterator[object]:
                 yield int(link[8:-1])
 
 
-def _connections(pid: int) -> Iterator[object]:
+def _connections(pid: int, status: str | None = None) -> Iterator[object]:
     for connection in psutil.Process(pid).net_connections("tcp"):
+        if status not in (None, connection.status):
+            continue
         if connection.raddr:
             yield SocketAddress.parse(*connection.laddr), SocketAddress.parse(*connection.raddr)

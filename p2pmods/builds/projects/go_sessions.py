@@ -36,6 +36,7 @@ from p2pmods.builds.projects.client_process import (
     find_process_using_token,
     go_executable,
     is_alive,
+    is_hidden,
     parent_editor,
     piped_urls,
     read_environment,
@@ -233,6 +234,11 @@ class GoSessions:
                     key = process, run_session
                     open_session = partial(self._open, *key, endpoints.server)
                     session = self._sessions.get(key) or await self._opening.get(key, open_session)
+                    is_incomplete = run_session is None and (session is None or not session.has_environment)
+                    if is_incomplete and await trio.to_thread.run_sync(
+                        is_hidden, process, endpoints, limiter=self._read_limiter, abandon_on_cancel=True
+                    ):
+                        obstacle = self._record_obstacle(Obstacle.HIDDEN)
                 elif may_be_go:
                     # A pattern such as `*` must not block this client after the command that had it has exited.
                     await self._registry.end_finished(lambda other: bool(other.private))
@@ -259,6 +265,9 @@ class GoSessions:
             self._registry.add(self._pattern_sessions.setdefault(process, session))
         if obstacle is None or is_launched:
             return None
+        return self._record_obstacle(obstacle)
+
+    def _record_obstacle(self, obstacle: Obstacle) -> Obstacle:
         if obstacle is not Obstacle.USER:  # Another user's projects and credentials are none of the node's business.
             self.last_uninspected = {"at": time.time(), "cause": obstacle.value, "hint": obstacle_advice(obstacle)}
         return obstacle

@@ -9,6 +9,7 @@ import sys
 from functools import partial
 from types import SimpleNamespace
 
+import psutil
 import pytest
 import trio
 
@@ -27,13 +28,19 @@ STRICT = {"GOPRIVATE": SECRET, "GONOPROXY": "p2pmods"}
 NO_NETWORK = {"HTTPS_PROXY": "http://127.0.0.1:9", "HTTP_PROXY": "http://127.0.0.1:9", "NO_PROXY": "127.0.0.1"}
 
 
+def link_to_go(link):
+    """Link to the toolchain's own `go`, because the one on PATH may be a launcher."""
+    root = subprocess.check_output(["go", "env", "GOROOT"], text=True).strip()
+    link.symlink_to(f"{root}/bin/go")
+    return str(link)
+
+
 def hidden_go(how, directory, monkeypatch):
     """Return the command line of a `go` that the node cannot inspect."""
     if sys.platform != "linux":
         pytest.skip("/proc")
     if how == "name":
-        (directory / "golang").symlink_to(shutil.which("go"))
-        return [str(directory / "golang")]
+        return [link_to_go(directory / "golang")]
     if how == "sandbox":
         unshare = ["unshare", "--user", "--map-current-user"]
         if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
@@ -92,6 +99,43 @@ async def test_the_patterns_of_a_shell_that_ran_p2pmods_apply(world, is_running)
         await node.get(f"/{SECRET}/lib/@v/v1.0.0.mod")
         assert (await node.status())["private"]["shells"] == [SECRET]
     assert not world.request_count(SECRET)
+
+
+@pytest.fixture
+def no_socket_table(monkeypatch):
+    """Identify clients as on macOS and Windows."""
+    monkeypatch.setattr(client_process, "client_socket", lambda _: (None, None))
+
+
+async def cause_after_download(world, program="go"):
+    directory = project(world, [world.publish()])
+    async with world.node(environ=NO_NETWORK) as node:
+        await go(node, directory, "mod download", program=[program])
+        report = (await node.status())["uninspected"]
+    return report and client_process.Obstacle(report["cause"]).name
+
+
+@pytest.mark.usefixtures("no_socket_table")
+@pytest.mark.parametrize(("name", "cause"), [("go", None), ("golang", "NAME"), ("com.docker.backend", "SANDBOX")])
+async def test_other_systems_report_a_client_with_another_name(world, name, cause):
+    assert await cause_after_download(world, link_to_go(world.directory / name)) == cause
+
+
+@pytest.mark.usefixtures("no_socket_table")
+@pytest.mark.parametrize(
+    ("method", "is_own"), [("net_connections", True), ("cwd", True), ("environ", True), ("net_connections", False)]
+)
+async def test_other_systems_report_the_users_own_hidden_command(world, monkeypatch, method, is_own):
+    read = getattr(psutil.Process, method)
+
+    def read_only_self(process, *arguments):
+        if process.pid != os.getpid():
+            raise psutil.AccessDenied
+        return read(process, *arguments)
+
+    monkeypatch.setattr(psutil.Process, method, read_only_self)
+    monkeypatch.setattr(psutil.Process, "username", lambda process: "ann" if is_own else str(process.pid))
+    assert await cause_after_download(world) == ("HIDDEN" if is_own else None)
 
 
 async def test_a_client_that_is_not_written_in_go_is_not_reported(world):
