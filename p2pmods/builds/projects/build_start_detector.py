@@ -11,6 +11,7 @@ import ctypes
 import os
 import struct
 import sys
+import threading
 import time
 from contextlib import closing, suppress
 from functools import partial
@@ -29,6 +30,11 @@ _NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
 _READ_INTERVAL: Final = 0.01  # seconds
+# Seconds between checks without inotify. A build with warm caches has its work directory for about 0.1 s.
+_IDLE_INTERVAL: Final = 0.1
+_ACTIVE_INTERVAL: Final = 0.02
+_ACTIVE_DURATION: Final = 60.0  # seconds after a build in which another one is likely
+_REST_FACTOR: Final = 100  # Listing a large directory that keeps changing may take only 1% of the time.
 _POLLS_BEFORE_INOTIFY: Final = 30
 _RECHECK_INTERVAL: Final = 60.0  # seconds; inotify misses changes that another host makes on a network file system
 
@@ -41,10 +47,15 @@ class NewWorkDirs(NamedTuple):
 
 
 class PollingWatcher:
-    """Finds new work directories by checking the watched directories every `interval` seconds."""
+    """Finds new work directories by checking the watched directories at least every `interval` seconds.
+
+    A thread does the frequent checks, because waking the event loop costs many times as much as a check.
+    """
 
     def __init__(self, interval: float) -> None:
         self._interval = interval
+        self._active_until = 0.0
+        self._rest = 0.0
         self._polled_at = time.time_ns()
         self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
 
@@ -59,23 +70,57 @@ class PollingWatcher:
         """
         deadline = trio.current_time() + timeout
         while True:
-            await trio.sleep(self._interval)
+            await trio.sleep(min(self._rest, self._interval))
+            with trio.move_on_at(deadline):
+                await self._wait_for_change()
             after, self._polled_at = self._polled_at, time.time_ns()
             if (created := await trio.to_thread.run_sync(self._poll)) or trio.current_time() >= deadline:
                 return NewWorkDirs(created, after)
 
+    async def _wait_for_change(self) -> None:
+        stamps = [(str(directory), modified) for directory, (modified, _) in self._watched.items()]
+        is_over = threading.Event()
+
+        def check_repeatedly() -> None:
+            while not is_over.is_set():
+                is_active = time.monotonic() < self._active_until
+                time.sleep(min(self._interval, _ACTIVE_INTERVAL if is_active else _IDLE_INTERVAL))
+                checked_at = time.time_ns()
+                for directory, modified in stamps:
+                    if _modified_at(directory) != modified:
+                        return
+                self._polled_at = checked_at
+
+        try:
+            await trio.to_thread.run_sync(check_repeatedly, abandon_on_cancel=True)
+        finally:
+            is_over.set()
+
     def _poll(self) -> list[Path]:
-        created = []
+        created, started = [], time.thread_time()
         for directory, (last_modified, known) in list(self._watched.items()):
+            if (modified := _modified_at(str(directory))) == last_modified:
+                continue
+            names = known
             with suppress(OSError):
-                if (modified := directory.stat().st_mtime_ns) != last_modified:
-                    names = {name for name in os.listdir(directory) if name.startswith(_PREFIX)}  # noqa: PTH208
-                    created += [directory / name for name in names - known]
-                    self._watched[directory] = modified, names
+                names = {name for name in os.listdir(directory) if name.startswith(_PREFIX)}  # noqa: PTH208
+            created += [directory / name for name in names - known]
+            self._watched[directory] = modified, names
+            if last_modified and names - known:  # The first listing finds only leftovers.
+                self._active_until = time.monotonic() + _ACTIVE_DURATION
+        self._rest = (time.thread_time() - started) * _REST_FACTOR
         return created
 
     def close(self) -> None:
         """Do nothing: this watcher holds no resources."""
+
+
+def _modified_at(directory: str) -> int:
+    """Return the modification time in nanoseconds, or 0 if the directory is missing."""
+    try:
+        return os.stat(directory).st_mtime_ns  # noqa: PTH116  # A hot path, and Path.stat is slower.
+    except OSError:
+        return 0
 
 
 class InotifyWatcher:

@@ -39,8 +39,8 @@ class ProjectLimits:
     directory_timeout: float = 2.0  # for reading one working tree, after which it is reported as not responding
     read_timeout: float = 30.0  # for one `git` command
     reread_interval: float = 900.0  # between attempts to read a project that is unchanged but could not be read
-    # Between searches for builds that use an unwatched temporary directory, and, without inotify, between checks of
-    # the watched ones. The shared build cache has shorter intervals of its own.
+    # Between searches for builds that use an unwatched temporary directory, and, without inotify, the longest time
+    # between checks of the watched ones. The shared build cache has shorter intervals of its own.
     build_scan_interval: float = 10.0
     build_poll_interval: float = 1.0
     poll_interval: float = 5.0  # between checks, which touch only memory, of whether there is anything to replicate

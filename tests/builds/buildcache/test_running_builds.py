@@ -7,11 +7,13 @@ import hashlib
 import shlex
 import shutil
 import stat
+import threading
 import time
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 from subprocess import PIPE
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -60,6 +62,19 @@ async def test_a_new_work_directory_is_reported_once(tmp_path, make_watcher):
         assert created.directories == [tmp_path / "go-build123"]
         assert created.after <= before
         assert (await watcher.wait(0)).directories == []
+
+
+async def test_polling_notices_a_build_promptly_without_listing_idle_directories(tmp_path, monkeypatch):
+    watcher = PollingWatcher(3600)
+    watcher.watch(tmp_path)
+    watcher.watch(tmp_path / "missing")
+    await watcher.wait(0)
+    poll = Mock(wraps=watcher._poll)
+    monkeypatch.setattr(watcher, "_poll", poll)
+    threading.Timer(0.4, (tmp_path / "go-build1").mkdir).start()
+    with trio.fail_after(60):
+        assert (await watcher.wait(3600)).directories == [tmp_path / "go-build1"]
+    assert poll.call_count == 1
 
 
 @pytest.mark.parametrize("directory", [".", "cannot be watched"])
