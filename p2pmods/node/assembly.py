@@ -142,6 +142,8 @@ def _node_handle(parts: NodeParts) -> Node:
         swarms=parts.core.swarms,
         key=parts.core.key,
         server=parts.api.server,
+        foreground=parts.core.foreground,
+        network=parts.core.network,
     )
 
 

@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.config import Config
+    from p2pmods.config.network_policy import NetworkPolicy
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.control.running_node_commands import NodeCommands
     from p2pmods.node.http_servers import HttpServers
@@ -34,6 +36,13 @@ class Node:
     swarms: Swarms
     key: NodeKey
     server: HttpServers
+    foreground: Foreground
+    network: NetworkPolicy
+
+    @property
+    def can_restart(self) -> bool:
+        """Whether a restart would neither interrupt a command's downloads nor undo `p2pmods pause`."""
+        return not self.foreground.is_busy and not self.network.is_paused
 
     @property
     def node_id(self) -> str:

@@ -29,11 +29,16 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
 from p2pmods.cli.client.settings_and_store import load_settings
+from p2pmods.cli.commands.lifecycle.installation_watch import (
+    InstallationWatch,
+    check_settings_if_trial,
+    installed_files,
+)
 from p2pmods.cli.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
 from p2pmods.cli.service.activation import can_be_held, held_address
-from p2pmods.cli.signals import cancel_on_signal
+from p2pmods.cli.signals import cancel_on_signal, was_signaled
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
@@ -63,6 +68,7 @@ SCAN_TIMEOUT: Final = 0.5  # Seconds to wait for the module cache scan before pr
 LEASE_POLL_INTERVAL: Final = 0.5  # Seconds between checks for leases, once the parent command has exited.
 LOCK_TIMEOUT: Final = 3.0  # Seconds that a service's node waits for a command to release the data directory.
 LOCK_RETRY_DELAY: Final = 0.1  # seconds
+EXIT_RESTART: Final = 75  # EX_TEMPFAIL. Service managers restart a node only if its exit status is not 0.
 
 
 def up(
@@ -73,11 +79,12 @@ def up(
     inherited: Sequence[socket.socket] = (),
     on_ready: Callable[[Address], object] = lambda _listen: None,
 ) -> int:
-    """Run a node until SIGTERM or Ctrl-C, and return 0.
+    """Run a node until SIGTERM or Ctrl-C, and return 0. After an upgrade, the service's node returns EXIT_RESTART.
 
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
     `inherited` are the sockets from socket activation. Once the node serves, `on_ready` gets its `listen` address.
     """
+    check_settings_if_trial()
     # The service's own socket unit has no specific address outside loopback, except on Docker's bridge.
     bridge_sockets = [sock for sock in inherited if is_service and not can_be_held(Address(*sock.getsockname()[:2]))]
     inherited = [sock for sock in inherited if sock not in bridge_sockets]
@@ -89,11 +96,12 @@ def up(
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
     gc.set_threshold(GC_THRESHOLD)
+    installation = InstallationWatch(installed_files() if is_service else [], config.data)
     deadline = time.monotonic() + (LOCK_TIMEOUT if is_service or inherited else 0)
     while True:
         try:
             main = partial(_main, with_parent=with_parent, is_service=is_service)
-            trio.run(main, config, inherited, bridge_sockets, on_ready)
+            trio.run(main, config, inherited, bridge_sockets, on_ready, installation)
         except BaseExceptionGroup as group:
             # Commands such as `status` lock the data directory briefly while no node is running.
             is_busy = group.subgroup(StoreInUse) is not None and time.monotonic() < deadline
@@ -101,7 +109,7 @@ def up(
                 raise _user_error(config, group, with_parent=with_parent) from group
             time.sleep(LOCK_RETRY_DELAY)
         else:
-            return 0
+            return EXIT_RESTART if installation.is_replaced and not was_signaled() else 0
 
 
 def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socket.socket]) -> Config:
@@ -147,6 +155,7 @@ async def _main(
     inherited: Sequence[socket.socket],
     bridge_sockets: Sequence[socket.socket],
     on_ready: Callable[[Address], object],
+    installation: InstallationWatch,
     *,
     with_parent: bool,
     is_service: bool,
@@ -166,6 +175,7 @@ async def _main(
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:
             log.info("node started", version=installed_version(), pid=os.getpid(), data=str(config.data))
+            nursery.start_soon(supervised, "upgrades", _stop_after_upgrade, node, installation, nursery.cancel_scope)
             if node.server.https_url is not None:
                 log.info("serving HTTPS", url=node.server.https_url)
         else:
@@ -179,6 +189,12 @@ async def _main(
             discard_stderr()  # The parent command has read all that it needs.
         elif may_rewrite_lines():
             nursery.start_soon(supervised, "status line", show_live_status, node)
+
+
+async def _stop_after_upgrade(node: Node, installation: InstallationWatch, scope: trio.CancelScope) -> None:
+    await installation.wait(lambda: node.can_restart)
+    log.info("restarting the node, because its installation has changed")
+    scope.cancel()
 
 
 async def _collect_garbage(node: Node) -> None:
