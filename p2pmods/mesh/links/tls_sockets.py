@@ -10,6 +10,7 @@ import contextlib
 import os
 import socket
 import ssl
+import sys
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -113,6 +114,8 @@ _MAX_UNSENT: Final = 64 << 10  # bytes that the kernel may queue beyond those in
 # The size in bytes of the whole send buffer on Windows, which lacks TCP_NOTSENT_LOWAT. It is also the most that a
 # link can send per round trip.
 _SEND_BUFFER_SIZE: Final = 128 << 10
+# A Python that was built for old glibc, such as conda-forge's, lacks the name although the kernel has the option.
+_NOTSENT_LOWAT: Final[int | None] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 
 
 async def connect(endpoint: Endpoint | Address) -> socket.socket:
@@ -130,8 +133,8 @@ async def connect(endpoint: Endpoint | Address) -> socket.socket:
 def keep_queue_short(sock: socket.socket) -> None:
     """Limit the data that the kernel queues ahead of a control frame to 64 KiB instead of megabytes."""
     with contextlib.suppress(OSError):
-        if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT)
+        if _NOTSENT_LOWAT is not None:
+            sock.setsockopt(socket.IPPROTO_TCP, _NOTSENT_LOWAT, _MAX_UNSENT)
         else:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_SIZE)
 

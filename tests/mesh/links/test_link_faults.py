@@ -47,7 +47,7 @@ def test_without_notsent_lowat_the_send_buffer_is_small(monkeypatch: pytest.Monk
         before = sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
         keep_queue_short(sock)
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) == before
-        monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+        monkeypatch.setattr("p2pmods.mesh.links.tls_sockets._NOTSENT_LOWAT", None)
         keep_queue_short(sock)
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) <= 256 << 10
 
