@@ -142,7 +142,7 @@ def _print_unshared(dropped: Patterns, unshared: list[DeniedNeeds], report: Team
         _print_needs(unshared, report)
     warn(
         f"this policy stops the whole team from sharing {printable(str(dropped), 300)}\n"
-        f"hint: to keep sharing, copy the `private` line from the output of `{suggest('team policy')}` into the file"
+        "hint: to keep sharing those paths, list them in the policy's `private` setting"
     )
 
 
