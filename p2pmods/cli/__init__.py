@@ -6,5 +6,6 @@ Start with `app.py`, which lists every command and its function. `main.py` is th
 - `client/`: finding, starting and calling the node.
 - `report/` and `terminal/`: turning the node's reports into text, and printing it.
 - `go/`: running the `go` command and changing its settings.
+- `installer/`: setting up a machine, repairing that setup and undoing it.
 - `modules/`, `doctor/`, `service/` and `demo/`: the parts of the larger commands.
 """

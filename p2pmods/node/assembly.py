@@ -116,6 +116,7 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
 async def _start_background_tasks(parts: NodeParts) -> None:
     background, swarms = parts.context.background, parts.core.swarms
     background.start_soon(supervised, "network policy", parts.core.network.run)
+    background.start_soon(supervised, "GONOPROXY guard", parts.core.gonoproxy_guard.run)
     await background.start(parts.ingest.maintenance.run)
     await parts.upstream.start(background)
     await background.start(supervised, "checksum database", parts.sumdb.client.run)

@@ -103,6 +103,7 @@ def build_api(
     share = _build_share(context, core, upstream, sumdb, ingest, fetch, public_modules)
     services = NodeServices(
         config=config,
+        environ=context.environ,
         url=context.url,
         limits=context.limits.api,
         commands=control.commands,

@@ -18,8 +18,9 @@ from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.config.setup_record import strict_token
-from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.mesh.membership.machine_names import MachineNames
+from p2pmods.node.gonoproxy_guard import GonoproxyGuard
 from p2pmods.node.swarm_runner import NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
@@ -65,6 +66,7 @@ class CoreParts:
     names: MachineNames
     signers: Signers
     go_settings: GoSettings
+    gonoproxy_guard: GonoproxyGuard
     privacy: Privacy
     rules: LiveRules
     changed_settings: ChangedSettings
@@ -107,6 +109,7 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
             frozenset(config.signers), config.need, key.node_id, lambda path: privacy.shared.removed_signers(path)
         ),
         go_settings=go_settings,
+        gonoproxy_guard=GonoproxyGuard(config.data, context.url, go_settings, env_file(context.environ)),
         privacy=privacy,
         rules=rules,
         changed_settings=ChangedSettings(config, rules.file_settings, go_settings),

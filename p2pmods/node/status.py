@@ -92,6 +92,8 @@ class StatusReporter:
             report["bucket"] = bucket
         if (https := commands.https_report()) is not None:
             report["https"] = https
+        if core.gonoproxy_guard.has_withdrawn:
+            report["gonoproxy_withdrawn"] = True
         if self.docker is not None:
             report["docker"] = self.docker.report()
         report["open_to"] = open_to(replace(config, listen=replace(config.listen, port=self.context.port)), report)

@@ -92,9 +92,8 @@ def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(g
 
 def test_the_service_follows_each_change_of_strict_mode(go: FakeGoEnvFile, monkeypatch: pytest.MonkeyPatch) -> None:
     modes = list[bool]()
-    for command in ("machine.setup", "teams.swarm"):
-        follow = f"p2pmods.cli.commands.{command}.follow_strict_mode"
-        monkeypatch.setattr(follow, lambda data: modes.append(goprivate.is_strict(data, os.environ)))
+    follow = "p2pmods.cli.service.lingering.follow_lingering"
+    monkeypatch.setattr(follow, lambda data, _: modes.append(goprivate.is_strict(data, os.environ)) or [])
     go.join_as_init_does(OFFICE)
     go.run("swarm", "leave", "office")
     go.run("setup", "--undo")
@@ -304,7 +303,9 @@ def test_only_a_program_that_can_reach_another_proxy_is_reported(
 def test_an_older_running_node_gets_a_url_without_the_mark(
     go: FakeGoEnvFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("p2pmods.cli.go.goproxy.find_node", lambda _: SimpleNamespace(get=lambda _: {"commands": []}))
+    monkeypatch.setattr(
+        "p2pmods.cli.installer.machine.find_node", lambda _: SimpleNamespace(get=lambda _: {"commands": []})
+    )
     go.run("setup")
     assert go.values["GOPROXY"] == f"http://127.0.0.1:9|{PROXY}"
 

@@ -190,6 +190,13 @@ class GoReport(TypedDict):
     off: NotRequired[bool]  # present after `p2pmods off`, until `p2pmods on`
 
 
+class ReachReport(TypedDict):
+    """The destinations that a process has just tried."""
+
+    reached: list[str]
+    unreachable: dict[str, str]  # the cause for each
+
+
 class SettingsReport(TypedDict, total=False):
     """What the health checks need to know about the node's settings."""
 
@@ -267,6 +274,7 @@ class StatusReport(TypedDict):
     compiled: NotRequired[BuildCacheTraffic]
     https: NotRequired[HttpsReport]  # only if `tls_cert` is set
     docker: NotRequired[DockerReport]  # only if `docker` is set
+    gonoproxy_withdrawn: NotRequired[bool]  # present once the node has removed its GONOPROXY from Go's settings
     serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]
     config: NotRequired[ConfigReport]

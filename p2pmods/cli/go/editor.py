@@ -130,6 +130,10 @@ class Change:
         return not self.edits and self.record == self.state.record
 
     @property
+    def proxy_edit(self) -> Edit | None:
+        return next((edit for edit in self.edits if edit.stage is Stage.PROXY), None)
+
+    @property
     def file(self) -> dict[str, str]:
         """The settings in Go's env file afterward."""
         edited = {**self.state.file, **{edit.name: edit.value for edit in self.edits}}
@@ -221,7 +225,8 @@ def plan(state: GoState, wanted: Wanted) -> Change:
             value = VIA_NODE if wanted.via_node and is_strict else ""
             stage = Stage.REVEAL if value else Stage.HIDE
         added[name] = list(dict.fromkeys([*ours, *new]))
-        if value != old:
+        # Until GOPROXY is repaired, the running node may withdraw GONOPROXY at any moment.
+        if value != old or (value == VIA_NODE and not state.is_strict):
             edits.append(Edit(stage, name, value or None))
     return Change(state, tuple(sorted(edits, key=lambda edit: edit.stage)), record, added)
 

@@ -9,11 +9,9 @@ either the node, which verifies modules offline, or the database.
 from __future__ import annotations
 
 import os
-from contextlib import closing
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from p2pmods.base.errors import MalformedData, NotFound, SourceError
+from p2pmods.base.errors import MalformedData, NotFound
 from p2pmods.base.problems import Problem
 from p2pmods.cli.service.activation import held_address
 from p2pmods.go.gocmd.settings import GoSettings
@@ -21,12 +19,8 @@ from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME, parse_gosumdb
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from p2pmods.config import Config
     from p2pmods.config.setup_record import SetupRecord
-
-PROBE_TIMEOUT: Final = 3.0  # Seconds for all proxies together.
 
 
 def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | None:
@@ -44,40 +38,17 @@ def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | No
     urls = [step.url for step in steps if step.url is not None]
     if not urls or steps[-1].kind == "direct" or sumdb is None or sumdb.url is not None:
         return None
-    import trio
+    import trio  # Imported late, because they are slow to load and most lists end in `direct`.
 
-    if not trio.run(_is_not_found, urls, f"sumdb/{sumdb.name}/supported", go):
+    from p2pmods.base.logs import discard_logs
+    from p2pmods.sources.upstream.proxy_probe import probe_proxies
+
+    discard_logs()
+    errors = trio.run(probe_proxies, urls, sumdb.name, os.environ)
+    if not all(isinstance(error, NotFound) for error in errors.values()):
         return None
     return Problem(
         f"while the node is stopped, `go` cannot verify a module that is not in go.sum yet, because "
         f"{steps[0].redacted} does not serve the checksum database",
         f"keep the node running, or ask the proxy's administrator to serve {sumdb.name}",
     )
-
-
-async def _is_not_found(urls: Sequence[str], path: str, go: GoSettings) -> bool:
-    """Return whether every proxy responds in time that it does not have `path`."""
-    # Imported late, because they are slow to load and most lists end in `direct`.
-    import trio
-
-    from p2pmods.base.logs import discard_logs
-    from p2pmods.sources.upstream.file_url import file_path
-    from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
-    from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
-    from p2pmods.sources.upstream.proxy.client import ProxyClient
-
-    discard_logs()
-    client = ProxyClient(HostReachability(), limits=UpstreamLimits(), goauth=partial(go.get, "GOAUTH"))
-
-    async def is_missing(url: str) -> bool:
-        try:
-            if url.startswith("file:"):
-                return not await trio.Path(file_path(url, path)).exists()
-            await client.get(url, path, ResourceKind.SUMDB)
-        except (SourceError, OSError) as error:
-            return isinstance(error, NotFound)
-        return False
-
-    with closing(client), trio.move_on_after(PROBE_TIMEOUT):
-        return all([await is_missing(url) for url in urls])
-    return False

@@ -1,7 +1,4 @@
-"""Install, start, restart, stop and remove the service's node. The commands print the results.
-
-`p2pmods init` and `p2pmods join` use `plan_service` and `start_service`.
-"""
+"""Install, start, restart, stop and remove the service's node. The commands print the results."""
 
 from __future__ import annotations
 
@@ -9,26 +6,20 @@ import os
 import sys
 import time
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.base.errors import UserError, problem_of
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.errors import UserError
 from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
-from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
-from p2pmods.cli.client.version_check import other_running_version
+from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.listen_port import ensure_free_port
-from p2pmods.cli.rollback import Rollback, uninterrupted
-from p2pmods.cli.service.activation import activate, can_be_held, held_address
-from p2pmods.cli.service.environment import extra_variables, variable_problems
-from p2pmods.cli.service.lingering import follow_lingering
+from p2pmods.cli.service.activation import activate, can_be_held
 from p2pmods.cli.service.log_file import start_failure
-from p2pmods.cli.service.managers import UNLOAD_TIMEOUT, Background, Launchd, manager_of, service_manager
+from p2pmods.cli.service.managers import UNLOAD_TIMEOUT, Background, manager_of, service_manager
 from p2pmods.cli.service.settings import (
     ServiceSettings,
     find_restarter,
@@ -40,18 +31,17 @@ from p2pmods.cli.service.settings import (
     start_record,
     write_settings,
 )
-from p2pmods.cli.terminal.output import echo_err, print_messages, warn
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
+from p2pmods.cli.terminal.output import echo_err
 from p2pmods.config.docker import host_to_hold
 from p2pmods.config.off_record import is_off
 from p2pmods.config.settings import PREFIX
-from p2pmods.config.setup_record import strict_token
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Iterator
 
-    from p2pmods.base.problems import Problem
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
 
@@ -62,172 +52,15 @@ POLL_INTERVAL: Final = 0.1  # Seconds between checks on the node.
 _CACHE_DIRECTORY_NAMES: Final = frozenset({".cache", "cache", "caches"})
 
 
-@dataclass(frozen=True, slots=True)
-class ServicePlan:
-    """What `start_service` will do. `config` has the settings of the node, and `lines` describe the changes."""
-
-    settings: ServiceSettings
-    config: Config
-    lines: list[str]
-    strict: bool | None = None
-
-    def with_strict(self, strict: bool) -> ServicePlan:
-        """Return the plan for a `go` that will or will not be in strict mode."""
-        if with_socket(self.settings, self.config, strict=strict) == self.settings:
-            return replace(self, strict=strict)
-        return plan_service(self.settings.flags, strict=strict)
-
-    @property
-    def warnings(self) -> list[Problem]:
-        return variable_problems(self.config, self.settings.environ)
-
-    @property
-    def is_needed(self) -> bool:
-        return bool(self.lines)
-
-    @property
-    def is_background(self) -> bool:
-        """Whether the node runs as a detached process, because there is no service manager."""
-        return self.settings.is_background
-
-    @property
-    def is_activated(self) -> bool:
-        """Whether a request starts the node if it is stopped."""
-        return self.settings.socket is not None
-
-
-@dataclass(frozen=True, slots=True)
-class StartedService:
-    """The result of `start_service`. `hints` say how to keep the node running, and `undo` reverts the changes."""
-
-    node: RunningNode
-    summary: str
-    hints: list[str]
-    undo: Callable[[], None]
-
-
-def plan_service(flags: Mapping[str, object], *, strict: bool | None = None) -> ServicePlan:
-    """Decide how to keep a node running with `flags`, without changing anything. Raises UserError.
-
-    Settings that an earlier service on the same data directory saved are kept unless they are given again.
-    `strict` says whether `go` will be in strict mode, by default as it is now.
-    """
-    data, before = data_directory_from_flags(flags), saved_settings()
-    permanent_executable(sys.executable, install_directory())
-    earlier = settings_for(data)
-    settings = settings_to_save(flags, os.environ, data, earlier=earlier)
-    config = load_service_settings(settings)
-    settings = with_extra_variables(settings, config, earlier)
-    settings = with_socket(
-        replace(settings, is_background=not service_manager().is_available()), config, strict=strict
-    )
-    node = find_node(data)
-    is_installed_already = settings == before and manager_of(before).installed() is not None
-    if is_installed_already and node is not None and _is_current(node, settings, config):
-        return ServicePlan(settings, config, [], strict)
-    check_not_leased(data)
-    action = "Start the node in the background" if settings.is_background else "Run the node as a service at login"
-    lines = ["Start the node" if is_installed_already else action]
-    if node is not None:
-        lines = ["Restart the running node" if is_installed_already else f"{action}, replacing the running node"]
-    if settings.environ.keys() - {"PATH"} and (before is None or before.environ != settings.environ):
-        lines.append(
-            f"Save these variables for the node, in a file that only you can read: {settings.variable_names}"
-        )
-    if before is not None and before.data != data:
-        lines.append(f"Replace the service that uses the data directory {before.data}")
-    return ServicePlan(settings, config, lines, strict)
-
-
-def with_extra_variables(
-    settings: ServiceSettings, config: Config, earlier: ServiceSettings | None = None
-) -> ServiceSettings:
-    """Return `settings` with this shell's variables for the bucket and `save_env`, added to the `earlier` ones."""
-    extra = extra_variables(config, os.environ, {} if earlier is None else earlier.environ)
-    return replace(settings, environ=extra | settings.environ)
-
-
-def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:
-    """Return whether `node` is what a service with these settings would run now."""
-    return (
-        is_on_configured_port(node, config)
-        and other_running_version(settings.data) is None
-        and held_address(settings.data) == settings.socket
-        and not manager_of(settings).is_outdated()
-    )
-
-
 def is_on_configured_port(node: RunningNode, config: Config) -> bool:
     return config.listen.port in (0, urlsplit(node.api).port)
 
 
-def start_service(plan: ServicePlan) -> StartedService:
-    """Carry out `plan` and wait until the node responds. After an error or Ctrl-C, the changes are reverted."""
-    settings, data = plan.settings, plan.settings.data
-    manager = manager_of(settings)
-    hints = manager.advice()
-    if not plan.is_needed and (node := find_node(data)) is not None:
-        return StartedService(node, "The node is already running.", hints, undo=lambda: None)
-    ensure_free_port(settings.all_flags)  # The node would do this too, but its message would only reach the log.
-    settings = with_socket(settings, load_service_settings(settings), strict=plan.strict)
-    before = installed_settings()
-    undo = partial(restore_service, before, was_running=before is not None and find_node(before.data) is not None)
-    try:
-        install_service(settings)
-        node = wait_for_node(settings)
-    except BaseException:
-        try:
-            with uninterrupted():
-                undo()
-        except (UserError, OSError) as error:
-            warn(f"cannot restore the previous state of the service: {error}")
-        raise
-    summary = "Installed the service, which starts the node at login"
-    if settings.is_background:
-        summary = "Started the node in the background, because no service manager is available"
-    elif settings.socket is not None:
-        summary += " and whenever `go` needs it"
-    return StartedService(node, f"{summary}.", hints, undo)
-
-
-def start_saved_service(settings: ServiceSettings) -> RunningNode:
-    """Install a service with exactly these settings, and wait for its node. A failure removes the service again."""
-    ensure_free_port(settings.all_flags)
-    if settings.socket is not None:  # The `listen` setting may have changed.
-        settings = with_socket(settings, load_service_settings(settings), strict=True)
-    with Rollback() as rollback:
-        rollback.keep_file(settings_file())
-        rollback.add("stop the node", lambda: disable_service(settings.data))
-        install_service(settings)
-        return wait_for_node(settings)
-
-
-def with_socket(settings: ServiceSettings, config: Config, *, strict: bool | None = None) -> ServiceSettings:
-    """Return `settings` with socket activation on the `listen` address, or without it if that is impossible.
-
-    launchd keeps a port open even if the program can no longer start, and `go` would then wait instead of falling
-    back. It therefore gets the port only in `strict` mode, which has no fallback. None means the current mode.
-    """
-    manager = manager_of(settings)
-    is_possible = manager.can_hold_socket and can_be_held(config.listen)
-    if isinstance(manager, Launchd):
-        is_possible &= strict_token(settings.data) is not None if strict is None else strict
+def with_socket(settings: ServiceSettings, config: Config) -> ServiceSettings:
+    """Return `settings` with socket activation on the `listen` address, or without it if that is impossible."""
+    is_possible = manager_of(settings).can_hold_socket and can_be_held(config.listen)
     bridge_host = host_to_hold(config, settings.bridge_host) if is_possible else None
     return replace(settings, socket=config.listen if is_possible else None, bridge_host=bridge_host)
-
-
-def follow_strict_mode(data: Path) -> None:
-    """Adjust lingering or launchd's socket after strict mode was turned on or off. A failure prints a warning."""
-    print_messages(follow_lingering(data))
-    settings = settings_for(data)
-    try:
-        if settings is None or not isinstance(manager := manager_of(settings), Launchd) or not manager.installed():
-            return
-        if (wanted := with_socket(settings, load_service_settings(settings))) != settings:
-            install_service(wanted)
-            wait_for_node(wanted)
-    except (UserError, OSError) as error:
-        warn(f"cannot update the service: {problem_of(error).text}\nhint: run `{suggest('init')}`")
 
 
 def installed_settings() -> ServiceSettings | None:
@@ -284,7 +117,7 @@ def restart_service(settings: ServiceSettings) -> RunningNode:
     load_service_settings(settings)  # An invalid setting must not stop a working node.
     ensure_free_port(settings.all_flags)
     manager, moved = manager_of(settings), settings
-    if settings.socket is not None or isinstance(manager, Launchd):
+    if settings.socket is not None:
         moved = with_socket(settings, load_service_settings(settings))
     if moved != settings or manager.is_outdated():
         install_service(moved)
@@ -305,6 +138,15 @@ def wait_for_node(settings: ServiceSettings) -> RunningNode:
             raise start_failure(data)
         time.sleep(POLL_INTERVAL)
     return node
+
+
+def check_lasting(node: RunningNode, data: Path) -> None:
+    """Raise UserError if `node` is a temporary one, which stops with the command that started it."""
+    if is_leased(data) and not is_on_configured_port(node, load_node_settings(data)):
+        raise UserError(
+            "cannot start the service: another p2pmods command, such as `run` or `get`, is running its own node\n"
+            "hint: wait for that command to finish, then try again"
+        )
 
 
 def check_not_leased(data: Path) -> None:
@@ -373,6 +215,19 @@ def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:
     manager_of(settings).stop()
     record.clear()
     return is_pending
+
+
+def stop_for_good(data: Path) -> None:
+    """Stop a node that the service does not run. Raises UserError if something else would start it again."""
+    node = find_node(data)
+    if node is None and is_locked(data):
+        raise UserError("the node is not responding", hint="terminate its process")
+    if node is None:
+        return
+    unit = find_systemd_unit(node.pid)
+    if unit is not None and unit.restarts:
+        raise UserError(f"systemd would restart the node\nhint: run `{unit.control} disable --now {unit.name}`")
+    stop_node(node, data)
 
 
 def stop_running_node(data: Path) -> None:

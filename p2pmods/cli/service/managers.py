@@ -1,7 +1,7 @@
 """The programs that start a user's services: systemd, launchd, and Task Scheduler on Windows.
 
 Each starts the node when the user logs in and restarts it after a failure, but not after a clean exit. systemd
-and launchd can also listen on the node's port and start it for the first request. Where there is no such program,
+can also listen on the node's port and start it for the first request. Where there is no such program,
 `Background` starts a detached process. That process and the Windows task are restarters (see `restarter.py`).
 """
 
@@ -318,13 +318,13 @@ def _escaped(character: str) -> str:
 
 
 class Launchd:
-    """A launchd user agent. See launchd.plist(5) and launchctl(1)."""
+    """A launchd user agent. See launchd.plist(5) and launchctl(1). Only agents of earlier releases have a socket."""
+
+    can_hold_socket = False  # launchd would keep the port open after Python is removed, and `go` would wait forever.
 
     def __init__(self) -> None:
         self._plist = Path.home() / "Library" / "LaunchAgents" / f"{NAME}.plist"
         self._domain = f"gui/{os.getuid() if sys.platform != 'win32' else 0}"
-        # launchd gives a socket only to the process that it started, and the standalone binary runs in a child.
-        self.can_hold_socket = standalone_binary() is None
 
     def is_available(self) -> bool:
         return _run("launchctl", "print", self._domain).returncode == 0  # It fails without a graphical login.

@@ -164,6 +164,9 @@ def _goproxy(report: StatusReport) -> Iterator[Finding]:
         yield failed(
             "GOPROXY", f"GONOPROXY={VIA_NODE} makes `go` send private module paths to another proxy", diagnose
         )
+    elif go["set_up"] and not go["strict"] and report.get("gonoproxy_withdrawn"):
+        text = f"GOPROXY has changed, so the node removed GONOPROXY={VIA_NODE} to keep private paths from that proxy"
+        yield fixable("GOPROXY", text, suggest("on"))
     elif go["set_up"] and not go["uses_node"]:
         yield failed("GOPROXY", "GOPROXY no longer points to the node", diagnose)
     elif go["strict"] and not is_available(report):
@@ -269,7 +272,7 @@ def _connection_failure(name: str, problem: Problem) -> Finding:
     """Return a failed connection check, blaming macOS's local network permission if the OS error suggests it."""
     if macos.NO_ROUTE in problem.text and macos.restricts_local_network():
         text = f"{problem.text} (macOS may be blocking access to the local network)"
-        problem = Problem(text, f"{macos.ALLOW_HINT}, or run `{suggest('up')}` in Terminal", Code.LAN_BLOCKED)
+        problem = Problem(text, f"{macos.ALLOW_HINT}, or run `{suggest('on')}` in Terminal", Code.LAN_BLOCKED)
     return failed(name, problem)
 
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import os
 import socket
 from typing import TYPE_CHECKING
+
+import trio
 
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.service.managers import Background
@@ -53,6 +57,18 @@ class Machine(User):
         done = await self.run(*arguments, "--yes", **env)
         assert done.status == 0, done
         return done.out
+
+    async def go_env(self, *arguments: str, **env: str) -> str:
+        """Run the real `go env`, and return its output."""
+        done = await trio.run_process(
+            ["go", "env", *arguments], env={**os.environ, **self.env, **env}, capture_stdout=True
+        )
+        return done.stdout.decode().strip()
+
+    async def repairs(self) -> list[str]:
+        """Return the repairs that `doctor` lists."""
+        checks = json.loads((await self.run("doctor", "--json")).out)["checks"]
+        return [check["text"] for check in checks if check["name"] == "setup" and check["severity"] != "passed"]
 
     def files(self) -> dict[str, bytes]:
         """Return the files of p2pmods and Go's settings, without Go's caches and telemetry."""

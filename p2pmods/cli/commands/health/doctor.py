@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -27,6 +28,7 @@ from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.go.goprivate import is_strict
 from p2pmods.cli.go.goproxy import redacted_value
 from p2pmods.cli.go.sumdb_fallback import fallback_problem
+from p2pmods.cli.installer.plan import plan_on
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import teammates_text
 from p2pmods.cli.service.activation import start_hint
@@ -68,6 +70,7 @@ NO_GO: Final = "not checked (the `go` command was not found)"
 _LABELS: Final = {
     "node": "Node",
     "settings": "Settings",
+    "setup": "Setup",
     "port": "Proxy port",
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
@@ -208,6 +211,7 @@ def _probes(
         yield from (skipped(name, NO_GO) for name in ("GOPROXY", "GOFLAGS", "GOPRIVATE"))
     else:
         yield check_goproxy(config, go, node, state=report["go"], on_demand=on_demand)
+        yield from _check_setup(config.data, report["go"])
         yield check_goflags(go)
         yield check_private(go)
         yield from () if is_server(report) else check_private_route(config.data, report["go"])
@@ -230,6 +234,23 @@ def _probes(
         if (version := report["version"]) is not None and version != __version__:
             yield failed("node", describe_mismatch(version), restart_hint(config.data))
         yield from describe_node(report)
+
+
+def _check_setup(data: Path, go: GoReport) -> Iterator[Finding]:
+    """Yield each repair that `on` would make. Other checks fail if the difference keeps `go` from using the node."""
+    if not go["set_up"] or go.get("off"):
+        return
+    try:
+        difference = plan_on(data)
+    except UserError as error:
+        yield skipped("setup", f"not checked ({printable(problem_of(error).text, 300)})")
+        return
+    if settings_for(data) is None:  # `setup` alone installs no service, so none is missing.
+        difference = replace(difference, service=None)
+    repairs = difference.repairs()
+    yield from (notice("setup", f"needs a repair: {text}", f"run `{suggest('on')}`") for text in repairs)
+    if not repairs:
+        yield passed("setup", "nothing to repair")
 
 
 def _check_settings(config: Config, go: Mapping[str, str], report: StatusReport) -> Iterator[Finding]:
@@ -319,9 +340,7 @@ def check_goproxy(
         text = f"`go` uses {shown} instead of the node"
         if os.environ.get("GOPROXY"):
             return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
-        return fixable(
-            "GOPROXY", text, suggest("setup --strict" if record.strict and not record.strict_for_teams else "init")
-        )
+        return fixable("GOPROXY", text, suggest("on"))
     return _check_set_up_node(config, record, node, on_demand=on_demand)
 
 

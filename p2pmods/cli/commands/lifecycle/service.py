@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -25,56 +24,50 @@ from p2pmods.cli.client.settings_and_store import (
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.machine.setup import explain_stopped_node
 from p2pmods.cli.commands.teams.team_plan import init_hint
+from p2pmods.cli.installer.service import plan_saved_service, replace_service, shell_settings, start_service
 from p2pmods.cli.listen_port import ensure_free_port, goproxy_port, move_goproxy
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
+from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import activate, held_address, start_hint
 from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.lifecycle import (
     cancel_restart,
+    check_lasting,
     check_not_leased,
-    install_service,
     installed_settings,
+    installed_settings_for,
     is_installed,
-    is_on_configured_port,
-    load_node_settings,
     permanent_executable,
     remove_service,
     restart_service,
-    start_saved_service,
     stop_node,
     wait_and_find_node,
     wait_for_node,
-    with_extra_variables,
     with_socket,
 )
-from p2pmods.cli.service.managers import Launchd, Systemd, manager_of, node_command, service_manager
+from p2pmods.cli.service.managers import Systemd, manager_of, node_command, service_manager
 from p2pmods.cli.service.restarter import Restarter
 from p2pmods.cli.service.settings import (
     ServiceSettings,
     read_settings,
-    remove_settings,
     saved_settings,
     settings_file,
     settings_for,
-    settings_to_save,
     start_record,
-    write_settings,
 )
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit, unit_of
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
 from p2pmods.cli.terminal.output import date, duration, echo, echo_json, print_messages, table, warn
 from p2pmods.config.off_record import delete_off_record, is_off
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import DEFAULT_HOST
-from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Mapping
 
     from p2pmods.base.reports.cli_json_output import ServiceReport
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.cli.service.managers import ServiceManager
 
 _WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."
 
@@ -101,9 +94,7 @@ def install(flags: Mapping[str, object]) -> None:
     """
     data = data_directory_from_flags(flags)
     before = saved_settings()
-    settings = settings_to_save(flags, os.environ, data)
-    config = load_service_settings(settings, flags)
-    settings = with_extra_variables(settings, config)
+    settings, config = shell_settings(flags, data)
     for problem in (*config.notices, *variable_problems(config, settings.environ)):
         warn(str(problem))
     manager = service_manager()
@@ -111,10 +102,10 @@ def install(flags: Mapping[str, object]) -> None:
     manager.check()
     check_not_leased(data)
     ensure_free_port(flags)  # The node would do this too, but its message would only reach the log.
-    if isinstance(manager, Launchd) or (before is not None and before.socket is not None):
+    if before is not None and before.socket is not None:
         settings = with_socket(settings, load_service_settings(settings))
-    with _rollback_on_failure(manager):
-        location = install_service(settings)
+    with Rollback() as rollback:
+        location = replace_service(settings, rollback)
     try:
         node = wait_for_node(settings)
     except UserError as error:
@@ -135,22 +126,6 @@ def install(flags: Mapping[str, object]) -> None:
     for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
         echo(line)
     print_messages(lingering.follow_lingering(data))
-
-
-@contextmanager
-def _rollback_on_failure(manager: ServiceManager) -> Iterator[None]:
-    """If the block fails, remove the new service, or restore the settings of the one that was installed before."""
-    before = installed_settings()
-    try:
-        yield
-    except (UserError, OSError):
-        if before is None or before.is_background:
-            manager.remove()
-        if before is None:
-            remove_settings()
-        else:
-            write_settings(before)
-        raise
 
 
 def remove() -> None:
@@ -197,7 +172,7 @@ def start_quietly() -> None:
         manager_of(settings).restart()
         wait_for_node(settings)
     else:
-        _check_lasting(node, settings.data)
+        check_lasting(node, settings.data)
 
 
 @data_option
@@ -210,7 +185,7 @@ def start(data: Path | None) -> None:
     """
     directory = data_directory(data)
     _check_not_off(directory)
-    node, is_new = ensure_running(directory)
+    node, is_new = _ensure_running(directory)
     echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
     if is_new and read_setup_record(directory) is None:
         advice = init_hint(directory, f"run `{suggest('init')}` to make `go` use it and to start it at login")
@@ -219,67 +194,23 @@ def start(data: Path | None) -> None:
         warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
 
 
-def ensure_running(data: Path, *, reinstalls: bool = False) -> tuple[RunningNode, bool]:
-    """Return the node of `data`, and whether it had to be started. Raises UserError.
-
-    Without a service, the node runs as a detached process. `reinstalls` brings back a service that `off` removed.
-    """
-    node = wait_and_find_node(data)
-    settings = settings_for(data)
-    is_removed = settings is not None and not manager_of(settings).installed()
-    if node is not None:
-        _check_lasting(node, data)
-        if not (reinstalls and is_removed):
-            return node, False
-    if settings is not None and not is_removed:
+def _ensure_running(data: Path) -> tuple[RunningNode, bool]:
+    """Return the node of `data`, and whether it had to be started. Without a service, it is a detached process."""
+    if (node := wait_and_find_node(data)) is not None:
+        check_lasting(node, data)
+        return node, False
+    if (settings := installed_settings_for(data)) is not None:
         node = restart_service(settings)
-        _follow_with_goproxy(data, node)
-        return node, True
-    if settings is None and (unit := unit_of(data)) is not None:  # A second node would keep that one from starting.
-        raise UserError(f"cannot start the node: {unit.name} runs it", hint=f"run `{unit.command('start')}`")
-    if settings is None and (other := saved_settings()) is not None:
-        raise UserError(
-            f"cannot start a second node in the background: the service uses {other.data}",
-            hint=f"run this node in the foreground with `{suggest('up')}`",
-        )
-    if settings is None:
-        settings = settings_to_save({}, os.environ, data)
-        settings = with_extra_variables(settings, load_service_settings(settings))
-    config = load_service_settings(settings)
-    if not (reinstalls and is_removed and manager_of(settings).is_available()):
-        settings = replace(settings, is_background=True, socket=None)
-    for problem in config.notices:
-        warn(problem)
-    node = start_saved_service(settings)
+    else:
+        with Rollback() as rollback:
+            node = start_service(plan_saved_service(data).in_background(), rollback)
     _follow_with_goproxy(data, node)
     return node, True
-
-
-def _check_lasting(node: RunningNode, data: Path) -> None:
-    """Raise UserError if `node` is a temporary one, which stops with the command that started it."""
-    if is_leased(data) and not is_on_configured_port(node, load_node_settings(data)):
-        raise UserError(
-            "cannot start the service: another p2pmods command, such as `run` or `get`, is running its own node\n"
-            "hint: wait for that command to finish, then try again"
-        )
 
 
 def _check_not_off(data: Path) -> None:
     if is_off(data):
         raise UserError("p2pmods is off", hint=start_hint(data))
-
-
-def stop_for_good(data: Path) -> None:
-    """Stop a node that the service does not run. Raises UserError if something else would start it again."""
-    node = find_node(data)
-    if node is None and is_locked(data):
-        raise UserError("the node is not responding", hint="terminate its process")
-    if node is None:
-        return
-    unit = find_systemd_unit(node.pid)
-    if unit is not None and unit.restarts:
-        raise UserError(f"systemd would restart the node\nhint: run `{unit.control} disable --now {unit.name}`")
-    stop_node(node, data)
 
 
 @json_option

@@ -18,9 +18,10 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.machine.config_file import ConfigFile
-from p2pmods.cli.go.editor import apply, read_state
-from p2pmods.cli.go.goprivate import team_paths
-from p2pmods.cli.go.goproxy import mode_for_teams, plan_setup
+from p2pmods.cli.go.editor import apply
+from p2pmods.cli.installer.machine import Machine
+from p2pmods.cli.installer.plan import plan_go
+from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.listen_port import ensure_free_port, is_free, move_socket
 from p2pmods.cli.options import complete_files, data_option
 from p2pmods.cli.rollback import Rollback
@@ -231,11 +232,11 @@ def _update_goproxy(config: Config, rollback: Rollback) -> Iterator[str]:
     """Give GOPROXY the node's new URL, if p2pmods has set it. Raises UserError."""
     if read_setup_record(config.data) is None:
         return
-    state = read_state(config.data, os.environ)
-    if state.setup is None:
+    machine = Machine(config)
+    if machine.go.setup is None:
         yield f"warning: you have changed GOPROXY, so it was not updated\nhint: run `{suggest('init')}`"
         return
-    change = plan_setup(config, state, team_paths(config.data), mode_for_teams(state, needs_strict=state.is_strict))
+    change = plan_go(machine, Goal.ON)
     apply(change, rollback, os.environ)
     move_socket(config.data, config.listen)  # The service has not done this if it was not restarted.
     if change.edits:

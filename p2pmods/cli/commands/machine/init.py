@@ -30,14 +30,15 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.client.version_check import other_running_version, restart_hint
 from p2pmods.cli.commands.building.projects import record_use
-from p2pmods.cli.commands.machine.init_plan import Request, make_plan, plan_go_settings, with_answer
+from p2pmods.cli.commands.machine.init_plan import Request, make_plan, with_answer
 from p2pmods.cli.commands.machine.setup import setup_warnings
 from p2pmods.cli.commands.teams import build_cache
 from p2pmods.cli.commands.teams.team import print_invite
 from p2pmods.cli.commands.teams.team_plan import choose_team, exposure_lines, new_recovery_code, require_valid_ticket
 from p2pmods.cli.go import editor
 from p2pmods.cli.go.goprivate import private_route_warning
-from p2pmods.cli.go.goproxy import Mode, node_url
+from p2pmods.cli.go.goproxy import node_url
+from p2pmods.cli.installer.apply import Outcome, apply
 from p2pmods.cli.options import (
     TEAM_HELP,
     Flags,
@@ -51,13 +52,13 @@ from p2pmods.cli.options import (
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import start_hint
-from p2pmods.cli.service.lifecycle import start_service
+from p2pmods.cli.service.environment import variable_problems
+from p2pmods.cli.service.managers import manager_of
 from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
 from p2pmods.config.load import has_custom_sumdb
-from p2pmods.config.off_record import delete_off_record
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
 from p2pmods.node.control.team_health import membership_problems
@@ -76,7 +77,6 @@ if TYPE_CHECKING:
 TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.
 POLL_INTERVAL: Final = 0.1  # Seconds.
-LOCAL_NETWORK_TIMEOUT: Final = 2.0  # Seconds that a new node on macOS gets to try the local network.
 MAX_NAMED: Final = 4  # Maximum number of teammates that the result names.
 
 
@@ -167,32 +167,38 @@ def set_up_machine(request: Request, *, skip_confirmation: bool) -> None:
         plan = _ask_about_build_cache(_ask_about_private_modules(plan))
     if steps := plan.steps():
         echo()
+    _carry_out(plan, "p2pmods is ready." if steps else "p2pmods is already set up.")
+
+
+def _carry_out(plan: Plan, success: str) -> None:
+    request = plan.request
     data = plan.service.config.data
+    is_old_node = other_running_version(data) is not None  # It may be unable to leave the public swarm.
+    invite: PrivateSwarm | None = None
+    issued: IssuedInvite | None = None
+
+    def enter_team(node: RunningNode) -> None:
+        nonlocal invite, issued
+        warnings.extend(_change_swarms(plan, rollback) if is_old_node else [])
+        invite = None if plan.team is None else _connect_to_team(node, plan.team, request)
+        issued = _found_team(node, plan)
+
     with _all_or_nothing(data) as rollback:
-        is_old_node = other_running_version(data) is not None  # It may be unable to leave the public swarm.
         warnings = [] if is_old_node else _change_swarms(plan, rollback)
-        started = start_service(plan.service)
-        rollback.add("undo the changes to the service", started.undo)
-        warnings += [f"warning: {problem}" for problem in plan.service.warnings]
-        warnings += _change_swarms(plan, rollback) if is_old_node else []
-        config = load_settings(request.flags, show_notices=False)  # The node may have moved to a free port.
-        invite = None if plan.team is None else _connect_to_team(started.node, plan.team, request)
-        issued = _found_team(started.node, plan)
-        warnings += _change_go_settings(plan, config, rollback)
-        node = _check_node(config)
+        outcome = apply(plan.difference, rollback, enter_team)
+        done = outcome.done
+        plan = replace(plan, service=done.service or plan.service, go=done.go or plan.go)
+        if plan.enables_build_cache:
+            build_cache.turn_on(data, rollback, trimpath=True)
+        node = _check_node(done.machine.config)
         swarms = node.get("swarms")["swarms"]
-        is_blocked = _is_lan_blocked(node)
-        warnings += map(str, lingering.follow_lingering(data, rollback))
-    delete_off_record(data)
+        settings = plan.service.settings
+        problems = [*variable_problems(plan.service.config, settings.environ), plan.go.restart_request()]
+        warnings += [*(f"warning: {item}" for item in problems if item), *outcome.messages, *setup_warnings(done)]
     record_use(Path(), data)
-    if is_blocked:
-        echo("p2pmods is set up, but macOS blocks the node from the local network, so it cannot reach any peer.")
-        echo(f"hint: {macos.ALLOW_HINT}, then run `{suggest('stop')}` and `{suggest('start')}`")
-    else:
-        echo("p2pmods is ready." if steps else "p2pmods is already set up.")
-    for line in table(_result_rows(plan, node, swarms), indent="  "):
-        echo(line)
-    advice = [*started.hints, *lingering.hints(plan.service.settings)]
+    print_messages([_pending_text(plan, outcome, swarms) or success])
+    _print_lines(table(_result_rows(plan, node, swarms), indent="  "))
+    advice = [*manager_of(settings).advice(), *lingering.hints(settings)]
     print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*advice, *_hints(plan, swarms)))])
     if issued is not None:
         echo(
@@ -261,7 +267,7 @@ def _ask_about_private_modules(plan: Plan) -> Plan:
     _print_lines(exposure_lines(plan.service.config, team))
     if plan.service.config.replicate in (None, Replicate.TEAM):
         echo("This machine then also keeps copies of the private modules that your teammates' projects need.")
-    if sharing.mode is not Mode.FALLBACK:
+    if sharing.difference.is_strict:
         echo(
             "`go` then requests private modules through GOPROXY, so a command that overrides GOPROXY sends their "
             "paths to that proxy."
@@ -418,16 +424,6 @@ def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmRe
         time.sleep(POLL_INTERVAL)
 
 
-def _change_go_settings(plan: Plan, config: Config, rollback: Rollback) -> list[str]:
-    """Point `go` at the node, and enable the build cache if that is planned. Return warnings."""
-    _, change = plan_go_settings(config, plan.teams)  # Plan again, because the node may have moved or been upgraded.
-    restart = change.restart_request()
-    editor.apply(change, rollback, os.environ, has_warned=True)
-    if plan.enables_build_cache:
-        build_cache.turn_on(config.data, rollback, trimpath=True)
-    return [*([] if restart is None else [f"warning: {restart}"]), *setup_warnings(config, change)]
-
-
 def _check_node(config: Config) -> RunningNode:
     """Return the node if it answers at the first address in `go env GOPROXY`. Raises UserError otherwise."""
     node = find_node(config.data)
@@ -444,29 +440,41 @@ def _check_node(config: Config) -> RunningNode:
     return node
 
 
-def _is_lan_blocked(node: RunningNode) -> bool:
-    """Return whether macOS's Local Network privacy blocks the node. Only the node can tell: Terminal is exempt."""
-    deadline = time.monotonic() + LOCAL_NETWORK_TIMEOUT
-    while macos.restricts_local_network():
-        # A peer that is switched off causes the same error, so only the node's multicast probe is evidence.
-        if macos.NO_ROUTE in (node.get("status").get("health", {}).get("mdns") or ""):
-            return True
-        if time.monotonic() >= deadline:
-            break
-        time.sleep(POLL_INTERVAL)
-    return False
+def _pending_text(plan: Plan, outcome: Outcome, swarms: list[SwarmReport]) -> str | None:
+    """Return why the machine is not ready although it is set up, or None if it is ready."""
+    if outcome.reach.is_lan_blocked:
+        return (
+            "p2pmods is set up, but macOS blocks the node from the local network, so it cannot reach any peer."
+            f"{HINT}{macos.ALLOW_HINT}, then run `{suggest('stop')}` and `{suggest('start')}`"
+        )
+    if outcome.reach.gaps:
+        return "p2pmods is set up, but the node cannot reach its upstream."
+    if plan.team is None or plan.request.invite is None:
+        return None
+    name = plan.team.wanted.name
+    team = next(swarm for swarm in swarms if swarm["name"] == name)
+    is_reached = team["membership"]["state"] != "pending" if "membership" in team else team["members"]
+    if is_reached:
+        return None
+    invite = "team invite" if "membership" in team else f"swarm invite {name}"
+    return (
+        f"p2pmods is set up, but it has not reached team {name} yet, so it gets nothing from teammates."
+        f"{HINT}on the machine that created the invite, run `p2pmods start` and `p2pmods doctor`; if its address has "
+        f"changed, `p2pmods {invite}` prints an invite with the new one"
+    )
 
 
 def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> Iterator[tuple[str, str]]:
     """Describe the state that was observed after the changes."""
     data = plan.service.config.data
-    yield "Node", f"running {'in the background' if plan.service.is_background else 'as a service'} at {node.api}"
+    place = "in the background" if plan.service.settings.is_background else "as a service"
+    yield "Node", f"running {place} at {node.api}"
     is_routed = plan.patterns and private_route_warning(data, os.environ) is None
     yield "Go", f"uses the node{f', also for {plan.patterns}' if is_routed else ''}"
     for swarm in swarms:
         if swarm["name"] != PUBLIC:
             yield "Team", f"{printable(swarm['name'])}, {_teammates_text(swarm)}"
-    if plan.teams.private_patterns() or (plan.team is not None and plan.team.offered):
+    if plan.machine.teams.private_patterns() or (plan.team is not None and plan.team.offered):
         yield "Private modules", f"shared: {plan.patterns}" if plan.patterns else "not shared"
     if any(swarm["name"] == PUBLIC for swarm in swarms):
         yield "LAN", "open: public modules are shared with any p2pmods node"
@@ -497,9 +505,6 @@ def _hints(plan: Plan, swarms: list[SwarmReport]) -> Iterator[str]:
         if "membership" in report:
             yield from (item.hint for item in membership_problems(name, report["membership"]))
         elif not report["members"]:
-            yield (
-                f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`, "
-                "or ask one for a new invite"
-            )
-    if plan.mode is not Mode.FALLBACK and plan.patterns and not plan.go.is_empty:
+            yield f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`"
+    if plan.difference.is_strict and plan.patterns and not plan.go.is_empty:
         yield "if you override GOPROXY for a command, set GONOPROXY too, or `go` sends private paths to that proxy"

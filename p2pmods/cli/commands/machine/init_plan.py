@@ -11,10 +11,11 @@ from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.teams.build_cache import has_trimpath
 from p2pmods.cli.commands.teams.team_plan import OutdatedInvite, team_to_create, team_to_join
-from p2pmods.cli.go.editor import read_state
-from p2pmods.cli.go.goprivate import strict_mode_obstacle
-from p2pmods.cli.go.goproxy import Mode, mode_for_teams, plan_setup, require_effect
-from p2pmods.cli.service.lifecycle import plan_service
+from p2pmods.cli.go.goproxy import require_effect
+from p2pmods.cli.installer.machine import Machine
+from p2pmods.cli.installer.plan import Difference, plan_go
+from p2pmods.cli.installer.service import plan_service
+from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.service.lingering import planned_step
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from p2pmods.cli.go.editor import Change
-    from p2pmods.cli.service.lifecycle import ServicePlan
+    from p2pmods.cli.installer.service import ServicePlan
     from p2pmods.config import Config
     from p2pmods.config.joined_swarms import PrivateSwarm
 
@@ -81,23 +82,26 @@ class TeamChange:
 class Plan:
     """The changes that a request needs.
 
-    `public` says whether to join or leave the public swarm, and is None if that stays as it is. `teams` has the
-    private paths of all teams afterward, and `go` is the change to Go's settings in that `mode`.
+    `public` says whether to join or leave the public swarm, and is None if that stays as it is. `machine` has the
+    teams as they are afterward, and `go` is the change to Go's settings.
     """
 
     request: Request
     service: ServicePlan
     team: TeamChange | None
     public: bool | None
-    teams: SharedPaths
-    mode: Mode
+    machine: Machine
     go: Change
     enables_build_cache: bool
 
     @property
+    def difference(self) -> Difference:
+        return Difference(self.machine, Goal.SET_UP, self.go, self.service)
+
+    @property
     def patterns(self) -> Patterns:
         """The private patterns that this machine shares with any team afterward."""
-        return Patterns(self.teams.patterns())
+        return Patterns(self.machine.teams.patterns())
 
     def steps(self) -> list[str]:
         """Return one sentence for each change, or none if the machine is already set up."""
@@ -127,24 +131,24 @@ class Plan:
                 )
         if self.public is False:
             yield "Let only teammates connect to the node (--public also shares public modules with the whole LAN)."
-        elif self.public or (self.team is None and self.service.is_needed and _is_open(self.service.config)):
+        elif self.public or (self.team is None and self.service.lines and _is_open(self.service.config)):
             yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
 
     def go_steps(self) -> Iterator[str]:
         """Yield one sentence for each change to Go's settings, and for what they require of the system."""
-        if not self.go.is_empty and self.mode is not Mode.FALLBACK:
+        if not self.go.is_empty and self.difference.is_strict:
             implication = (
                 "The first request starts the node if it is stopped."
-                if self.service.is_activated
+                if self.service.settings.socket
                 else "Downloads fail while the node is stopped."
             )
             purpose = ", so that `go` gets private modules from teammates" if self.patterns else ""
             yield f"Make the node the only proxy in GOPROXY{purpose}. {implication}"
         elif not self.go.is_empty:
-            patterns = self.teams.private_patterns()
+            patterns = self.machine.teams.private_patterns()
             private = f", and keep {patterns} in GOPRIVATE" if patterns else ""
             yield f"Put the node first in GOPROXY{private}. If it is stopped, `go` uses your current proxy."
-        if step := planned_step(self.service.settings, strict=self.mode is not Mode.FALLBACK):
+        if step := planned_step(self.service.settings, strict=self.difference.is_strict):
             yield step
         if (request := self.go.restart_request()) is not None:
             yield f"Require a restart, because {request.text}. Afterward, {request.hint}."
@@ -159,7 +163,7 @@ class Plan:
 
         `go` sends no request for them, so the node can neither answer them nor explain the result.
         """
-        if self.mode is Mode.FALLBACK or not self.patterns:
+        if not self.difference.is_strict or not self.patterns:
             return
         yield (
             "`go` cannot request a branch with a slash in its name from the node. Use the commit hash, or the "
@@ -191,13 +195,6 @@ def with_answer(plan: Plan, *, shares: bool) -> Plan:
     return plan if team == plan.team else _make_plan(plan.request, plan.service, team)
 
 
-def plan_go_settings(config: Config, teams: SharedPaths) -> tuple[Mode, Change]:
-    """Return the mode that `teams` need, and the change that sets up `go` in it. Raises UserError."""
-    state = read_state(config.data, os.environ)
-    mode = mode_for_teams(state, needs_strict=bool(teams.patterns()) and strict_mode_obstacle(os.environ) is None)
-    return mode, require_effect(plan_setup(config, state, teams, mode), config)
-
-
 def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) -> Plan:
     config = service.config
     memberships = read_memberships(service.config)
@@ -206,22 +203,16 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
         raise UsageError(
             f"--build-cache needs a team{HINT}run `{suggest('team create NAME --build-cache')}`, or join a team"
         )
-    paths = SharedPaths(swarms=tuple(teams.values()))
-    mode, go = plan_go_settings(config, paths)
+    machine = Machine(config, SharedPaths(swarms=tuple(teams.values())))
+    go = plan_go(machine, Goal.SET_UP)
+    require_effect(go, config)
     # On the data directory of a team whose setting is missing, this command decides about the public swarm.
     is_undecided = memberships.unset_team is not None and (config.sumdb is None or config.sumdb.is_public)
     is_public = request.public or (team is None and (memberships.public or is_undecided))
     has_build_cache = is_on(config.data) and has_trimpath(os.environ)
-    return Plan(
-        request,
-        service.with_strict(mode is not Mode.FALLBACK),
-        team,
-        public=None if is_public == memberships.public and not is_undecided else is_public,
-        teams=paths,
-        mode=mode,
-        go=go,
-        enables_build_cache=bool(request.build_cache) and not has_build_cache,
-    )
+    public = None if is_public == memberships.public and not is_undecided else is_public
+    enables_build_cache = bool(request.build_cache) and not has_build_cache
+    return Plan(request, service, team, public, machine, go, enables_build_cache)
 
 
 def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange | None:

@@ -18,7 +18,7 @@ from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
-from p2pmods.cli.go.editor import Stage, apply, read_added, read_state
+from p2pmods.cli.go.editor import Stage, read_state
 from p2pmods.cli.go.goprivate import (
     describe_private_edits,
     is_strict,
@@ -27,13 +27,9 @@ from p2pmods.cli.go.goprivate import (
     team_paths,
 )
 from p2pmods.cli.go.goproxy import (
-    Mode,
-    is_node_too_old,
     manual_undo_command,
     node_url,
     overriding_variable,
-    plan_removal,
-    plan_setup,
     private_lists_to_restore,
     redacted_command,
     redacted_value,
@@ -41,16 +37,17 @@ from p2pmods.cli.go.goproxy import (
     restore_commands,
 )
 from p2pmods.cli.go.sumdb_fallback import fallback_problem
+from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.machine import Machine
+from p2pmods.cli.installer.plan import Difference, plan_go
+from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.options import Flags, json_option, with_settings
-from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import held_address, start_hint
-from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.service.lingering import planned_step
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, print_messages, table
-from p2pmods.config.off_record import delete_off_record
-from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record
+from p2pmods.config.setup_record import FILE_NAME, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
@@ -60,7 +57,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.reports.cli_json_output import SetupReport
-    from p2pmods.cli.go.editor import Change
     from p2pmods.config import Config
 
 
@@ -87,21 +83,21 @@ def setup(flags: Flags, *, strict: bool, is_undo: bool, is_preview: bool, as_jso
     elif is_undo:
         undo(flags)
     else:
-        _use_node(flags, strict=strict)
+        _use_node(flags, Goal.STRICT if strict else Goal.FALLBACK)
 
 
-def _use_node(flags: Mapping[str, object], *, strict: bool) -> None:
+def _use_node(flags: Mapping[str, object], goal: Goal) -> None:
     """Put the node first in GOPROXY and record the old value."""
     ensure_free_port(flags)
     config = load_settings(flags, show_notices=False)
-    change = require_effect(_plan(config, strict=strict), config)
+    machine = Machine(config)
+    change = plan_go(machine, goal)
+    require_effect(change, config)
     assert change.record is not None
-    with Rollback() as rollback:
-        apply(change, rollback, os.environ)
-    delete_off_record(config.data)
-    follow_strict_mode(config.data)
+    outcome = apply(Difference(machine, goal, change))
+    print_messages(outcome.messages)
     new = redacted_value(change.record.written, config)
-    if any(edit.stage is Stage.PROXY for edit in change.edits):
+    if change.proxy_edit:
         echo("The `go` command now uses p2pmods.")
         rows = [("Old GOPROXY", redacted_value(change.state.goproxy, config)), ("New GOPROXY", new)]
     else:
@@ -111,25 +107,21 @@ def _use_node(flags: Mapping[str, object], *, strict: bool) -> None:
     _print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
     echo()
     print_messages([*sharing_lines(config), *node_lines(config), *describe_private_edits(change)])
-    print_messages(setup_warnings(config, change))
+    print_messages(setup_warnings(outcome.done))
 
 
-def _plan(config: Config, *, strict: bool) -> Change:
-    mode = Mode.STRICT if strict else Mode.FALLBACK
-    return plan_setup(config, read_state(config.data, os.environ), team_paths(config.data), mode)
-
-
-def setup_warnings(config: Config, change: Change) -> Iterator[str]:
-    """Yield a warning for each thing that does not work although `change` has put the node in GOPROXY."""
+def setup_warnings(done: Difference) -> Iterator[str]:
+    """Yield a warning for each thing that does not work although the node is now in GOPROXY."""
+    config = done.machine.config
     yield from override_warnings(team_paths(config.data).private_patterns(), os.environ)
     if (bypass := private_route_warning(config.data, os.environ)) is not None:
-        if change.record is not None and change.record.strict and is_node_too_old(change.state):
+        if done.is_strict and done.machine.node_lacks("commands"):
             bypass = (
                 "the running node is too old to serve private modules to the `go` command\n"
                 f"hint: restart the node, then run `{suggest('init')}`"
             )
         yield f"warning: {bypass}"
-    if (problem := fallback_problem(config, change.record)) is not None:
+    if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
         yield f"warning: {problem}"
 
 
@@ -196,29 +188,25 @@ def sharing_lines(config: Config) -> list[str]:
     ]
 
 
-def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
-    """Remove the node from GOPROXY, and the teams' private paths from GOPRIVATE, GONOPROXY and GONOSUMDB.
-
-    Paths that p2pmods had already added for a team before `setup` ran stay, unless `everything` is set.
-    """
+def undo(flags: Mapping[str, object], goal: Goal = Goal.UNDONE) -> None:
+    """Remove the node from GOPROXY, and the teams' private paths from GOPRIVATE, GONOPROXY and GONOSUMDB."""
     config = load_settings(flags, show_notices=False)
-    state = read_state(config.data, os.environ)
-    change = plan_removal(config, state, everything=everything)
-    edit = next((edit for edit in change.edits if edit.stage is Stage.PROXY), None)
+    machine = Machine(config)
+    change = plan_go(machine, goal)
+    edit = change.proxy_edit
     if edit is None:
         echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
     else:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
-    kept = remove_from_go_settings(change)
-    if not everything:  # `uninstall` removes the service next.
-        follow_strict_mode(config.data)
+    outcome = apply(Difference(machine, goal, change))
+    print_messages(outcome.messages)
     _print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
     print_messages(describe_private_edits(change))
-    if state.damage is not None:
+    if machine.go.damage is not None:
         echo(f"warning: {FILE_NAME} was damaged, so your GOPROXY from before the setup is unknown")
-        where = "" if everything else f"; it may still be in {kept}"  # `uninstall` deletes the directory.
+        where = f"; it may still be in {outcome.backup}" if outcome.backup and goal is Goal.UNDONE else ""
         echo(f"hint: if it was not the one above, restore it with `go env -w GOPROXY=…`{where}")
-    if change.added != state.added:
+    if change.added != machine.go.added:
         with contextlib.suppress(UserError):  # The list of teams may be damaged.
             print_messages(_exposure_warnings(config.data))
     if edit is not None and (variable := overriding_variable(change, config)) is not None:
@@ -226,19 +214,6 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
             f"Go's settings were restored, but the environment variable GOPROXY={variable} overrides them\n"
             "hint: unset it"
         )
-
-
-def remove_from_go_settings(change: Change) -> Path:
-    """Apply a change that removes the node. Return where the setup record is kept if it is damaged."""
-    state = change.state
-    kept = state.data / FILE_NAME
-    if state.damage is not None:
-        with contextlib.suppress(OSError):
-            kept = state.damage.back_up()
-            delete_setup_record(state.data)
-    with Rollback() as rollback:
-        apply(change, rollback, os.environ)
-    return kept
 
 
 def _exposure_warnings(data: Path) -> Iterator[str]:
@@ -250,24 +225,12 @@ def _exposure_warnings(data: Path) -> Iterator[str]:
         )
 
 
-def is_in_go_settings(data: Path) -> bool:
-    """Return whether `undo` has anything to remove from the Go settings."""
-    if any(read_added(data).values()) or (data / FILE_NAME).exists():
-        return True
-    try:
-        config = load_settings({"data": str(data)}, show_notices=False)
-        edits = plan_removal(config, read_state(data, os.environ), everything=True).edits
-    except UserError:  # There is no `go` command, or it has no env file.
-        return False
-    return any(edit.stage is Stage.PROXY for edit in edits)
-
-
 def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     """Print what setup would do, without changing anything."""
     config = load_settings(flags, show_notices=False)
     if (new_port := replacement_port(flags)) is not None:
         config = replace(config, listen=replace(config.listen, port=new_port))
-    change = _plan(config, strict=strict)
+    change = plan_go(Machine(config), Goal.STRICT if strict else Goal.FALLBACK)
     state = change.state
     wanted = change.record
     assert wanted is not None

@@ -16,11 +16,13 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.cli.client.settings_and_store import data_directory
-from p2pmods.cli.commands.lifecycle.service import stop_for_good
 from p2pmods.cli.commands.machine import setup as setup_command
 from p2pmods.cli.commands.teams import build_cache, team_leave
+from p2pmods.cli.installer.plan import is_in_go_settings
+from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.service import lifecycle, lingering
+from p2pmods.cli.service.lifecycle import stop_for_good
 from p2pmods.cli.service.settings import saved_settings
 from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
 from p2pmods.config.build_cache_switch import is_on
@@ -138,8 +140,8 @@ def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
 
 def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
-        if setup_command.is_in_go_settings(directory):
-            undo = partial(setup_command.undo, {"data": str(directory)}, everything=True)
+        if is_in_go_settings(directory):
+            undo = partial(setup_command.undo, {"data": str(directory)}, Goal.REMOVED)
             record = _printable_path(directory / SETUP_RECORD_FILE)
             manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
             text = "p2pmods's changes to GOPROXY and GOPRIVATE"

@@ -23,13 +23,14 @@ from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.teams import team
 from p2pmods.cli.commands.teams.team_plan import exposure_lines, require_valid_ticket, team_to_create, team_to_join
-from p2pmods.cli.go.editor import ADDED_FILE, Stage, apply, read_added, read_state
+from p2pmods.cli.go.editor import ADDED_FILE, read_added
 from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
-from p2pmods.cli.go.goproxy import plan_for_teams, redacted_command
+from p2pmods.cli.go.goproxy import redacted_command
+from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.plan import Difference, observe, plan_go
+from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service.lifecycle import follow_strict_mode
 from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, require_yes, table
 from p2pmods.config.broken_files import is_tolerated, read_or_tolerate
 from p2pmods.config.joined_swarms import (
@@ -325,10 +326,9 @@ def _update_go_settings(directory: Path) -> None:
         return
     print_messages(override_warnings(private, os.environ))
     try:
-        config = load_settings({"data": str(directory)}, show_notices=False)
-        change = plan_for_teams(config, read_state(directory, os.environ), teams)
-        with Rollback() as rollback:
-            apply(change, rollback, os.environ)
+        machine = observe(directory)
+        change = plan_go(machine, Goal.FOLLOW_TEAMS)
+        outcome = apply(Difference(machine, Goal.FOLLOW_TEAMS, change))
     except UserError as error:
         cause, advice, _ = problem_of(error)
         if missing := subtract_patterns(private, Patterns(GoSettings(os.environ).get("GOPRIVATE"))):
@@ -336,10 +336,9 @@ def _update_go_settings(directory: Path) -> None:
         print_messages([Problem(f"warning: failed to update Go's settings: {cause}", advice)])
         return
     print_messages(describe_private_edits(change))
-    for edit in change.edits:
-        if edit.stage is Stage.PROXY:
-            echo(f"Ran `{redacted_command(edit, config)}`, because no team needs strict mode anymore.")
-            follow_strict_mode(directory)
+    if edit := change.proxy_edit:
+        echo(f"Ran `{redacted_command(edit, machine.config)}`, because no team needs strict mode anymore.")
+    print_messages(outcome.messages)
 
 
 def _print_shared_patterns(directory: Path, swarm: PrivateSwarm, notes: list[str]) -> None:

@@ -18,6 +18,7 @@ from p2pmods.cli.commands.machine import setup
 from p2pmods.cli.commands.teams import build_cache, swarm
 from p2pmods.cli.commands.teams.team import teammates
 from p2pmods.cli.commands.teams.team_plan import choose_team, current_teams
+from p2pmods.cli.installer.plan import is_in_go_settings
 from p2pmods.cli.options import data_option, team_option, yes_option
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.build_cache_switch import is_on
@@ -59,7 +60,7 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
     if not remaining:
         if is_on(directory):
             build_cache.off(directory)
-        if setup.is_in_go_settings(directory):
+        if is_in_go_settings(directory):
             setup.undo(flags)
         echo(f"hint: to remove the node and its cache too, run `{suggest('uninstall')}`")
 

@@ -1,15 +1,17 @@
-"""Routes for the node as a whole: the dashboard's links and reports, the settings, and `stop`."""
+"""Routes for the node as a whole: the dashboard's links and reports, the settings, `reach` and `stop`."""
 
 from __future__ import annotations
 
 import signal
 from typing import TYPE_CHECKING
 
+from p2pmods.node.control.reach import probe_reach
 from p2pmods.node.control.route_table import ControlRequest, route
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.cli_json_output import SettingReport
     from p2pmods.base.reports.dashboard import LiveReport
+    from p2pmods.base.reports.status import ReachReport
     from p2pmods.node.api.endpoints.services import NodeServices
 
 
@@ -27,6 +29,11 @@ async def _live(node: NodeServices, _request: ControlRequest) -> LiveReport:
 @route("GET", "config", allows_dashboard=True, waits_for_writes=False)
 async def _settings(node: NodeServices, _request: ControlRequest) -> dict[str, SettingReport]:
     return node.config.to_json()
+
+
+@route("POST", "reach", waits_for_writes=False)
+async def _reach(node: NodeServices, _request: ControlRequest) -> ReachReport:
+    return await probe_reach(node.config, node.privacy.upstream(), node.environ)
 
 
 @route("POST", "stop")

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Mapping
 
     from p2pmods.builds.buildcache.service import BuildCache
     from p2pmods.builds.projects.build_watcher import BuildWatcher
@@ -31,6 +31,7 @@ class NodeServices:
     """A running node as the handlers see it. It is also a `CommandTarget`."""
 
     config: Config
+    environ: Mapping[str, str]
     url: str
     limits: ApiLimits
     commands: NodeCommands

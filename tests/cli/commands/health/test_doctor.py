@@ -203,7 +203,7 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     assert re.search("`p2pmods start`.*`p2pmods init`", remedy(config, written, None))
     assert "`p2pmods stop`" in remedy(config, written, other_node)
     assert remedy(make_config(home, listen="127.0.0.1:4000"), written, other_node) == "p2pmods init"
-    assert remedy(config, "direct", node) == "p2pmods init"
+    assert remedy(config, "direct", node) == "p2pmods on"
 
 
 @pytest.mark.skipif(sys.platform == "darwin", reason="strict mode does not route private modules on macOS")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import psutil
@@ -11,9 +12,11 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.installer.service import plan_service, start_service
+from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lifecycle
-from p2pmods.cli.service.lifecycle import plan_service, remove_service, start_service
-from p2pmods.cli.service.managers import service_manager
+from p2pmods.cli.service.lifecycle import remove_service
+from p2pmods.cli.service.managers import manager_of, service_manager
 from p2pmods.cli.service.settings import saved_settings, settings_file
 from p2pmods.config.joined_swarms import PrivateSwarm
 from tests.cli.runner import is_one_error, p2pmods_in_process
@@ -35,14 +38,22 @@ def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     remove_service()
 
 
+def start(flags: dict[str, object]) -> SimpleNamespace:
+    plan = plan_service(flags)
+    with Rollback() as rollback:
+        return SimpleNamespace(
+            node=start_service(plan, rollback), undo=rollback.run, hints=manager_of(plan.settings).advice()
+        )
+
+
 def cache_limit() -> int:
     return json.loads(p2pmods_in_process("status", "--json").out)["held"]["limit"]
 
 
 def test_the_background_node_can_be_stopped_restarted_and_removed(data: Path) -> None:
-    started = start_service(plan_service({**FLAGS, "disk_limit": "5GB"}))
+    started = start({**FLAGS, "disk_limit": "5GB"})
     assert "p2pmods start" in started.hints[0]
-    again = start_service(plan_service({}))
+    again = start({})
     again.undo()
     assert again.node == started.node == find_node(data), "a second run changes nothing, and neither does its undo"
     assert (p2pmods_in_process("service", "start").out, find_node(data)) == ("", started.node)
@@ -64,9 +75,9 @@ def test_the_background_node_can_be_stopped_restarted_and_removed(data: Path) ->
 
 
 def test_undo_brings_back_the_earlier_service(data: Path) -> None:
-    first = start_service(plan_service({**FLAGS, "disk_limit": "5GB"}))
+    first = start({**FLAGS, "disk_limit": "5GB"})
     before = saved_settings()
-    start_service(plan_service({"disk_limit": "6GB"})).undo()
+    start({"disk_limit": "6GB"}).undo()
     assert (saved_settings(), cache_limit()) == (before, 5_000_000_000)
     assert find_node(data) is not None
     first.undo()
@@ -77,7 +88,7 @@ def test_a_node_that_fails_to_start_is_explained_and_leaves_no_service(data: Pat
     data.mkdir()
     (data / "modules").touch()
     with pytest.raises(UserError, match=r"failed to start the node: .*modules is not a directory\nhint: "):
-        start_service(plan_service(FLAGS))
+        start(FLAGS)
     assert not settings_file().exists()
 
 
@@ -88,7 +99,7 @@ def test_ctrl_c_while_the_node_starts_leaves_no_process(monkeypatch: pytest.Monk
     monkeypatch.setattr(lifecycle, "wait_for_node", interrupt)
     before = psutil.Process(os.getpid()).children()
     with pytest.raises(KeyboardInterrupt):
-        start_service(plan_service(FLAGS))
+        start(FLAGS)
     assert (psutil.Process(os.getpid()).children(), settings_file().exists()) == (before, False)
 
 

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,12 +19,14 @@ import pytest
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.commands.lifecycle import node_process
+from p2pmods.cli.installer import service
+from p2pmods.cli.installer.service import plan_saved_service, plan_service, start_service
+from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lifecycle, managers, restarter
 from p2pmods.cli.service.activation import activate
-from p2pmods.cli.service.lifecycle import follow_strict_mode, plan_service, remove_service, start_service
+from p2pmods.cli.service.lifecycle import remove_service
 from p2pmods.cli.service.restarter import Restarter, StartRecord
 from p2pmods.cli.service.settings import ServiceSettings, find_restarter, settings_file, start_record, write_settings
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from tests.cli.runner import p2pmods_in_process
 from tests.polling import wait_until_sync
 from tests.scripts import script
@@ -78,7 +81,7 @@ def test_a_damaged_record_never_keeps_the_node_from_starting(tmp_path: Path, con
 @pytest.mark.posix("signals")
 @pytest.mark.usefixtures("background")
 def test_a_killed_node_is_restarted_and_requests_wait_for_it(data: Path) -> None:
-    first = start_service(plan_service({**FLAGS, "listen": f"127.0.0.1:{free_port()}"})).node
+    first = start_service(plan_service({**FLAGS, "listen": f"127.0.0.1:{free_port()}"}), Rollback())
     parent = find_restarter()
     assert parent is not None
     second = subprocess.run(parent.cmdline(), check=False, timeout=120)
@@ -188,7 +191,7 @@ def calls(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def use_manager(monkeypatch: pytest.MonkeyPatch, platform: str) -> managers.ServiceManager:
     manager = managers.service_manager(platform)
-    for module in (managers, lifecycle):
+    for module in (managers, lifecycle, service):
         monkeypatch.setattr(module, "service_manager", lambda: manager)
     return manager
 
@@ -225,19 +228,21 @@ def test_restart_updates_the_systemd_unit_of_an_earlier_release(
 
 
 @pytest.mark.slow
-def test_the_launchd_agent_has_a_socket_only_in_strict_mode(
+def test_the_launchd_agent_has_no_socket_and_an_earlier_one_loses_it(
     data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    manager = use_manager(monkeypatch, "darwin")
+    use_manager(monkeypatch, "darwin")
     plan = plan_service({**FLAGS, "listen": f"127.0.0.1:{free_port()}"})
-    assert (plan.is_activated, plan.with_strict(True).is_activated) == (False, True)
-    start_service(plan.with_strict(True))
-    agent = Path(manager.installed() or "")
-    assert "Sockets" in plistlib.loads(agent.read_bytes())
-    for token in (None, "secret-token", None):
-        write_setup_record(data, SetupRecord("http://127.0.0.1:1", "", None, "", token))
-        follow_strict_mode(data)
-        assert ("Sockets" in plistlib.loads(agent.read_bytes())) == (token is not None)
+    assert plan.settings.socket is None
+    earlier = replace(plan.settings, socket=plan.config.listen)
+    for update in (
+        lambda: lifecycle.restart_service(earlier),
+        lambda: start_service(plan_saved_service(data), Rollback()),
+    ):
+        agent = Path(lifecycle.install_service(earlier))
+        assert "Sockets" in plistlib.loads(agent.read_bytes())
+        update()
+        assert "Sockets" not in plistlib.loads(agent.read_bytes())
 
     agent.write_bytes(plistlib.dumps({"ProgramArguments": [sys.executable]}))  # From an earlier release.
     lifecycle.restart_service(plan.settings)

@@ -12,7 +12,8 @@ import pytest
 from p2pmods.base.errors import UsageError
 from p2pmods.base.system.programs import EXE
 from p2pmods.cli.commands.lifecycle import service
-from p2pmods.cli.service.lifecycle import plan_service
+from p2pmods.cli.installer.service import plan_service
+from p2pmods.cli.service.environment import variable_problems
 from p2pmods.cli.service.managers import service_manager
 from p2pmods.cli.service.settings import (
     ServiceSettings,
@@ -53,7 +54,7 @@ def test_the_variables_of_the_bucket_and_named_ones_are_saved_and_listed(shell: 
     assert not plan.settings.environ.keys() & {"AZURE_STORAGE_ACCOUNT_KEY", "OTHER", "GOROOT"}
     text = " ".join(plan.lines)
     assert ("AWS_SECRET_ACCESS_KEY" in text, "GIT_TOKEN" in text, "hidden" in text) == (True, True, False)
-    missing, stale = map(str, plan.warnings)
+    missing, stale = map(str, variable_problems(plan.config, plan.settings.environ))
     assert ("MISSING" in missing, "GOROOT" in stale) == (True, True)
 
 
@@ -66,14 +67,19 @@ def test_a_value_in_place_of_a_name_is_rejected_and_not_shown() -> None:
 def test_temporary_credentials_cause_a_warning_and_are_never_mixed_with_others(shell: dict[str, str]) -> None:
     shell |= {**KEYS, "AWS_SESSION_TOKEN": "hidden", "AWS_REGION": "north"}
     first = plan_service(S3)
-    assert ["AWS_SESSION_TOKEN" in str(problem) for problem in first.warnings] == [True]
+    assert [
+        "AWS_SESSION_TOKEN" in str(problem) for problem in variable_problems(first.config, first.settings.environ)
+    ] == [True]
     write_settings(first.settings)
     for name in (*KEYS, "AWS_SESSION_TOKEN", "AWS_REGION"):
         del shell[name]
     assert plan_service({}).settings == first.settings, "a shell without credentials keeps the saved ones"
     shell |= KEYS
     second = plan_service({})
-    assert (second.warnings, second.settings.environ["AWS_REGION"]) == ([], "north")
+    assert (variable_problems(second.config, second.settings.environ), second.settings.environ["AWS_REGION"]) == (
+        [],
+        "north",
+    )
     assert "AWS_SESSION_TOKEN" not in second.settings.node_environment({"AWS_SESSION_TOKEN": "other"})
 
 

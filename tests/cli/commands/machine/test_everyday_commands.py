@@ -17,7 +17,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.base.errors import UserError
 from p2pmods.builds.replication.team import read_catalogs, write_catalogs
-from p2pmods.cli.commands.machine import on_off
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.cli.service.managers import Background, Systemd
 from p2pmods.cli.service.settings import saved_settings
@@ -162,8 +161,8 @@ async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
     await ann.set_up(*TEAM)
     set_up = read_env_file(ann.goenv)
     with monkeypatch.context() as patch:
-        for step, command in (("disable_service", "off"), ("ensure_running", "on")):
-            patch.setattr(on_off, step, fail)
+        for step, command in (("lifecycle.disable_service", "off"), ("start_service", "on")):
+            patch.setattr(f"p2pmods.cli.installer.apply.{step}", fail)
             assert (await ann.run(command)).status == 1
             assert read_env_file(ann.goenv)["GOPROXY"] == ann.sandbox.upstream.url
     await succeed(ann, "on")

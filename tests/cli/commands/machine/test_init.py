@@ -13,7 +13,6 @@ import trio
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system import macos
-from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.commands.machine import init
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
@@ -44,6 +43,7 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     assert command.startswith("p2pmods join office:")
     joined = await bob.set_up("join", command)
+    assert "is ready" in joined
     assert "1 teammate online (ann)" in joined
     assert "Downloads fail while the node is stopped" in joined
     assert "with a slash" in joined
@@ -125,6 +125,7 @@ async def test_join_succeeds_alone_and_the_build_cache_needs_its_own_yes(
     answer(monkeypatch, "y\ny\n\n")
     done = await ann.run("join", INVITE)
     assert (done.status, "no teammate is online" in done.out) == (0, True)
+    assert ("is ready" in done.out, "has not reached team office" in done.out) == (False, True)
     assert "Share compiled packages? [y/N]" in done.err
     assert not (ann.data / "build-cache.json").exists()
     assert "standard library and dependencies" in await ann.set_up("join", INVITE, "--build-cache")
@@ -253,17 +254,10 @@ async def test_a_late_failure_restores_the_earlier_setup(
 async def test_a_node_that_macos_blocks_from_the_lan_is_not_called_ready(
     machine: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def get_blocked(node: RunningNode, path: str, **query: str) -> Any:
-        response = get(node, path, **query)
-        if path == "status":
-            response["health"]["mdns"] = macos.NO_ROUTE
-        return response
-
-    ann, get = machine(), RunningNode.get
+    ann = machine()
     monkeypatch.setattr(macos, "restricts_local_network", lambda: True)
-    monkeypatch.setattr(init, "LOCAL_NETWORK_TIMEOUT", 0)
     assert "is ready" in await ann.set_up("init", "office")
-    monkeypatch.setattr(RunningNode, "get", get_blocked)
+    monkeypatch.setattr("p2pmods.node.control.reach._is_lan_blocked", lambda _config: True)
     out = await ann.set_up("init", "office", "--private", "git.corp.example")
     assert ("is ready" in out, macos.ALLOW_HINT in out) == (False, True)
     assert out.splitlines()[-1].startswith("p2pmods join office:")

@@ -202,7 +202,7 @@ async def test_node_that_systemd_would_restart_is_left_running(
     sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
-    monkeypatch.setattr("p2pmods.cli.commands.lifecycle.service.find_systemd_unit", lambda _pid: seed)
+    monkeypatch.setattr("p2pmods.cli.service.lifecycle.find_systemd_unit", lambda _pid: seed)
     with sandbox.node():
         done = await sandbox.p2pmods("uninstall", "--yes")
         assert done.status == 1

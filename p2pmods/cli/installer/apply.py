@@ -1,0 +1,116 @@
+"""Remove a difference, in an order that keeps `go` working even if this process is killed.
+
+The node starts before Go's settings point to it, and stops after they no longer do. DATA/off.json is written first
+and deleted last, so that `off` and `on` can be run again.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+from p2pmods.base.errors import UserError
+from p2pmods.cli.client.settings_and_store import load_service_settings
+from p2pmods.cli.go import editor
+from p2pmods.cli.installer.plan import Difference, plan_go
+from p2pmods.cli.installer.reach import BACKGROUND_WARNING, Reach, compare_reach
+from p2pmods.cli.installer.service import start_service
+from p2pmods.cli.installer.wanted import Goal
+from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.service import lifecycle, lingering
+from p2pmods.config import off_record
+from p2pmods.config.data_directory import make_data_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from p2pmods.cli.client.control_api import RunningNode
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The result of `apply`. `done` differs from the plan if the node has moved, or has failed to reach something."""
+
+    done: Difference
+    node: RunningNode | None = None
+    reach: Reach = field(default_factory=Reach)
+    messages: list[str] = field(default_factory=list)
+    backup: Path | None = None  # where a damaged setup record was moved
+
+
+def apply(
+    difference: Difference, outer: Rollback | None = None, on_started: Callable[[RunningNode], None] | None = None
+) -> Outcome:
+    """Make the changes, and undo them after an error or Ctrl-C. Raises UserError.
+
+    A command with further steps passes its `outer` rollback. `on_started` runs before Go's settings change.
+    """
+    outcome = Outcome(difference)
+    goal = difference.goal
+    data = difference.machine.config.data
+    if goal in (Goal.OFF, Goal.UNDONE, Goal.REMOVED):
+        outcome.backup = _prepare_removal(difference)
+    with nullcontext(outer) if outer else Rollback() as rollback:
+        if goal in (Goal.SET_UP, Goal.FALLBACK, Goal.STRICT, Goal.ON):
+            _start(outcome, rollback)
+            if on_started and outcome.node:
+                on_started(outcome.node)
+            _plan_again(outcome)
+        if outcome.done.go is not None:
+            editor.apply(outcome.done.go, rollback, os.environ, has_warned=goal is Goal.SET_UP)
+        if goal in (Goal.SET_UP, Goal.FALLBACK, Goal.STRICT, Goal.ON):
+            rollback.keep_file(data / off_record.FILE_NAME)
+            off_record.delete_off_record(data)
+    if goal is Goal.OFF:  # Even if this fails, `go` no longer depends on the node.
+        lifecycle.disable_service(data)
+        lifecycle.stop_for_good(data)
+    if goal is not Goal.REMOVED:  # `uninstall` reports lingering as a step of its own.
+        outcome.messages += map(str, lingering.follow_lingering(data, outer))
+    return outcome
+
+
+def _prepare_removal(difference: Difference) -> Path | None:
+    """Record what `on` must restore. If the setup record is damaged, set it aside and return its new path."""
+    go = difference.go
+    data = difference.machine.config.data
+    if difference.goal is Goal.OFF and (not off_record.is_off(data) or (go and go.state.record and go.proxy_edit)):
+        make_data_directory(data)
+        fields = (go.state.record, go.state.file.get("GOPROXY"), go.file.get("GOPROXY")) if go else ()
+        off_record.write_off_record(data, off_record.OffRecord(*fields))
+    if go is not None and go.state.damage is not None:
+        with suppress(OSError):
+            backup = go.state.damage.back_up()
+            go.state.damage.path.unlink(missing_ok=True)
+            return backup
+    return None
+
+
+def _start(outcome: Outcome, rollback: Rollback) -> None:
+    """Start the service and test it. If macOS denies it the LAN, start the node from this terminal instead."""
+    service = outcome.done.service
+    if service is not None:
+        outcome.node = start_service(service, rollback)
+    outcome.reach = compare_reach(outcome.done)
+    if service is not None and outcome.reach.is_denied and not service.settings.is_background:
+        outcome.done = replace(outcome.done, service=service.in_background())
+        outcome.messages.append(BACKGROUND_WARNING)
+        _start(outcome, rollback)
+
+
+def _plan_again(outcome: Outcome) -> None:
+    """Adjust the change to Go's settings to the running node, which may have moved or been upgraded."""
+    done = outcome.done
+    problem = outcome.reach.problem
+    if done.service is not None and done.go is not None:
+        config = load_service_settings(done.service.settings)
+        machine = replace(done.machine, config=config, is_cut_off=problem is not None)
+        outcome.done = replace(done, machine=machine, go=plan_go(machine, done.goal))
+    if problem is None:
+        return
+    if outcome.done.is_strict and not done.machine.go.is_strict:  # The user has ruled out a fallback.
+        raise UserError(f"cannot make the node the only proxy: {problem}")
+    effect = "" if outcome.done.is_strict else "`go` keeps your previous proxy as a fallback, because "
+    outcome.messages.append(f"warning: {effect}{problem}")

@@ -1,0 +1,146 @@
+"""Derive the service that a machine should have, compare it with the installed one, and replace that."""
+
+from __future__ import annotations
+
+import os
+import sys
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.onefile import install_directory
+from p2pmods.cli.client.control_api import RunningNode, find_node
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
+from p2pmods.cli.client.version_check import other_running_version
+from p2pmods.cli.listen_port import ensure_free_port
+from p2pmods.cli.service import lifecycle
+from p2pmods.cli.service.activation import held_address
+from p2pmods.cli.service.environment import extra_variables
+from p2pmods.cli.service.managers import manager_of, service_manager
+from p2pmods.cli.service.settings import (
+    ServiceSettings,
+    saved_settings,
+    settings_for,
+    settings_to_save,
+    write_settings,
+)
+from p2pmods.cli.service.systemd_unit_lookup import unit_of
+from p2pmods.store.datadir.node_leases import is_leased
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from p2pmods.cli.rollback import Rollback
+    from p2pmods.config import Config
+
+START_STEP: Final = "Start the node"
+
+
+@dataclass(frozen=True, slots=True)
+class ServicePlan:
+    """What `start_service` will do. `config` has the settings of the node, and `lines` describe the changes."""
+
+    settings: ServiceSettings
+    config: Config
+    lines: list[str]
+
+    def in_background(self) -> ServicePlan:
+        """Return the plan that runs the same node as a detached process."""
+        return _compare(replace(self.settings, is_background=True), self.config)
+
+
+def shell_settings(
+    flags: Mapping[str, object], data: Path, earlier: ServiceSettings | None = None
+) -> tuple[ServiceSettings, Config]:
+    """Return what to save for a service with `flags` and this shell's variables, and the settings of its node."""
+    settings = settings_to_save(flags, os.environ, data, earlier=earlier)
+    config = load_service_settings(settings, flags)
+    extra = extra_variables(config, os.environ, {} if earlier is None else earlier.environ)
+    return replace(settings, environ=extra | settings.environ), config
+
+
+def plan_service(flags: Mapping[str, object]) -> ServicePlan:
+    """Plan a service with `flags`, added to those of an earlier one on the same data directory. Raises UserError."""
+    data = data_directory_from_flags(flags)
+    lifecycle.permanent_executable(sys.executable, install_directory())
+    settings, config = shell_settings(flags, data, settings_for(data))
+    return _compare(replace(settings, is_background=not service_manager().is_available()), config)
+
+
+def plan_saved_service(data: Path) -> ServicePlan:
+    """Plan the service that was saved for `data`. Without one, any running node will do. Raises UserError."""
+    node = lifecycle.wait_and_find_node(data)
+    saved = settings_for(data)
+    settings, config = (saved, load_service_settings(saved)) if saved else shell_settings({}, data)
+    manager = manager_of(saved)
+    if node is not None:
+        lifecycle.check_lasting(node, data)
+        if saved is None or (manager.installed() and (is_leased(data) or not manager.is_available())):
+            return ServicePlan(settings, config, [])
+    if saved is None and (unit := unit_of(data)) is not None:  # A second node would keep that one from starting.
+        raise UserError(f"cannot start the node: {unit.name} runs it", hint=f"run `{unit.command('start')}`")
+    if saved is None and (other := saved_settings()) is not None:
+        raise UserError(
+            f"cannot start a second node in the background: the service uses {other.data}",
+            hint=f"run this node in the foreground with `{suggest('up')}`",
+        )
+    if saved is None or not (manager.installed() or manager.is_available()):
+        settings = replace(settings, is_background=True)
+    return _compare(settings, config, adds_socket=False)
+
+
+def _compare(settings: ServiceSettings, config: Config, *, adds_socket: bool = True) -> ServicePlan:
+    if adds_socket or settings.socket is not None:
+        settings = lifecycle.with_socket(settings, config)
+    before = saved_settings()
+    node = find_node(settings.data)
+    is_installed = settings == before and manager_of(before).installed() is not None
+    if is_installed and node is not None and _is_current(node, settings, config):
+        return ServicePlan(settings, config, [])
+    lifecycle.check_not_leased(settings.data)
+    action = "Start the node in the background" if settings.is_background else "Run the node as a service at login"
+    lines = [START_STEP if is_installed else action]
+    if node is not None:
+        lines = ["Restart the running node" if is_installed else f"{action}, replacing the running node"]
+    if settings.environ.keys() - {"PATH"} and (before is None or before.environ != settings.environ):
+        lines.append(
+            f"Save these variables for the node, in a file that only you can read: {settings.variable_names}"
+        )
+    if before is not None and before.data != settings.data:
+        lines.append(f"Replace the service that uses the data directory {before.data}")
+    return ServicePlan(settings, config, lines)
+
+
+def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:
+    """Return whether `node` is what a service with these settings would run now."""
+    return (
+        lifecycle.is_on_configured_port(node, config)
+        and other_running_version(settings.data) is None
+        and held_address(settings.data) == settings.socket
+        and not manager_of(settings).is_outdated()
+    )
+
+
+def start_service(plan: ServicePlan, rollback: Rollback) -> RunningNode:
+    """Carry out `plan` and wait until the node responds. Raises UserError."""
+    settings = plan.settings
+    if not plan.lines and (node := find_node(settings.data)) is not None:
+        return node
+    ensure_free_port(settings.all_flags)  # The node would do this too, but its message would only reach the log.
+    if settings.socket is not None:
+        settings = lifecycle.with_socket(settings, load_service_settings(settings))
+    replace_service(settings, rollback)
+    return lifecycle.wait_for_node(settings)
+
+
+def replace_service(settings: ServiceSettings, rollback: Rollback) -> str:
+    """Install the service, after telling `rollback` how to restore the current one. Return where it is defined."""
+    if (saved := saved_settings()) is not None:  # `off` keeps them although no service is installed.
+        rollback.add("restore the settings of the service", partial(write_settings, saved))
+    before = lifecycle.installed_settings()
+    was_running = before is not None and find_node(before.data) is not None
+    rollback.add("restore the service", partial(lifecycle.restore_service, before, was_running=was_running))
+    return lifecycle.install_service(settings)

@@ -1,0 +1,168 @@
+"""Derive the Go settings that a machine should have for a goal. Nothing is written."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from dataclasses import replace
+from enum import Enum, auto
+from typing import TYPE_CHECKING
+
+from p2pmods.base.errors import MalformedData, UserError
+from p2pmods.cli.go.editor import GoState, Wanted
+from p2pmods.cli.go.goprivate import hides_go_environment, strict_mode_obstacle
+from p2pmods.cli.go.goproxy import node_url
+from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, without_self
+from p2pmods.config.setup_record import SetupRecord, new_strict_token
+from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.go.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
+from p2pmods.go.gomod.patterns import Patterns
+
+if TYPE_CHECKING:
+    from p2pmods.cli.installer.machine import Machine
+
+
+class Goal(Enum):
+    """What a command wants."""
+
+    SET_UP = auto()  # `init`, `join`: the node is the only proxy if a team shares private modules, or else the first
+    FALLBACK = auto()  # `setup`: it comes before the user's proxies
+    STRICT = auto()  # `setup --strict`: it is the only proxy, whatever the teams need
+    ON = auto()  # `on`: it has the place that the last of these commands gave it
+    FOLLOW_TEAMS = auto()  # `swarm`: GOPROXY changes only if no team needs strict mode anymore
+    OFF = auto()  # `off`: the node is unused and stopped, but the teams' paths stay private
+    UNDONE = auto()  # `setup --undo`: only the patterns that were added before the setup stay
+    REMOVED = auto()  # `uninstall`: only the user's own settings stay
+
+
+def derive(machine: Machine, goal: Goal) -> Wanted:
+    """Return the settings for `goal`. Raises UserError."""
+    if goal in (Goal.OFF, Goal.UNDONE, Goal.REMOVED):
+        return _without_setup(machine, goal)
+    state = _before_off(machine) if goal is Goal.ON else machine.go
+    goproxy = state.file.get("GOPROXY")
+    record = state.record
+    is_strict = _wants_strict(machine, state, goal)
+    if goal is Goal.FOLLOW_TEAMS:
+        if record and state.is_strict and not is_strict:
+            record = _with_fallback(machine, record, record)
+            goproxy = record.written
+    elif goal is not Goal.ON or not _is_listed_by_hand(machine, state):
+        record = _new_record(machine, state, goal, is_strict=is_strict)
+        goproxy = record.written
+    via_node = is_strict and bool(machine.teams.patterns())
+    if via_node and state.saved["GONOPROXY"] != VIA_NODE:
+        via_node = not machine.node_lacks("commands") and not hides_go_environment(os.environ)
+    return Wanted(goproxy, record, machine.teams.private_patterns(), via_node=via_node)
+
+
+def _before_off(machine: Machine) -> GoState:
+    """Return the state with the GOPROXY that `off` removed, unless the user has chosen another one since."""
+    off = machine.off
+    state = replace(machine.go, record=machine.go.record or off.setup)
+    if off.found and state.record == off.setup and state.file.get("GOPROXY") == off.left:
+        return replace(state, file={**state.file, "GOPROXY": off.found})
+    return state
+
+
+def _is_listed_by_hand(machine: Machine, state: GoState) -> bool:
+    """Return whether the user has written a GOPROXY that needs no repair."""
+    if state.record is None:
+        return True
+    first = re.split("[,|]", state.file.get("GOPROXY", ""))[0]
+    return not (state.record.strict or _is_ours(state)) and SelfAddresses(machine.config.listen).matches(first)
+
+
+def _is_ours(state: GoState) -> bool:
+    """Return whether GOPROXY has the recorded setup in any mode. A killed change of mode leaves the earlier one."""
+    first, _, rest = state.file.get("GOPROXY", "").partition("|")
+    if state.record is None or "," in first:
+        return state.setup is not None
+    return f"{first}/".startswith(f"{state.record.node}/") and rest in ("", state.record.upstream)
+
+
+def _is_strict_by_choice(state: GoState, goal: Goal) -> bool:
+    record = state.record if goal is Goal.ON else state.setup
+    return goal is Goal.STRICT or (record is not None and record.strict and not record.strict_for_teams)
+
+
+def _wants_strict(machine: Machine, state: GoState, goal: Goal) -> bool:
+    """Return whether the node should be the only proxy."""
+    if goal is Goal.FALLBACK or _is_strict_by_choice(state, goal):
+        return goal is not Goal.FALLBACK
+    was_strict = state.record is not None and state.record.strict
+    own_list = state.saved["GONOPROXY"]
+    chosen = subtract_patterns(Patterns(state.saved["GOPRIVATE"]), Patterns(",".join(state.added["GOPRIVATE"])))
+    if state.is_strict and own_list not in ("", VIA_NODE) and subtract_patterns(chosen, Patterns(own_list)):
+        return True  # The user has routed private paths to the node by hand, so a fallback proxy would receive them.
+    if machine.is_cut_off or not machine.teams.patterns():
+        return False
+    return strict_mode_obstacle(os.environ) is None if goal is Goal.SET_UP else was_strict
+
+
+def _new_record(machine: Machine, state: GoState, goal: Goal, *, is_strict: bool) -> SetupRecord:
+    """Put the node in GOPROXY. A proxy that the user has chosen since the last setup becomes its upstream."""
+    if state.damage is not None:  # It may have the only copy of the user's own GOPROXY.
+        raise state.damage
+    old = state.record
+    url = node_url(machine.config)
+    if old and _is_ours(state):
+        before, upstream = old.before, old.upstream
+    else:
+        addresses = SelfAddresses(machine.config.listen, old.node if old else None)
+        before = _without_node(state.file.get("GOPROXY"), addresses)
+        upstream = _without_node(state.goproxy, addresses) or ""
+    earlier = old.team_patterns if old else str(state.added_patterns)
+    token = (old.token if old else None) or new_strict_token()
+    record = SetupRecord(
+        url, f"{url}/{token}", before, upstream, token, earlier, not _is_strict_by_choice(state, goal)
+    )
+    return record if is_strict else _with_fallback(machine, record, old)
+
+
+def _with_fallback(machine: Machine, record: SetupRecord, old: SetupRecord | None) -> SetupRecord:
+    """Return `record` with the user's proxies after the node. An `old` value that lacks only the mark is kept."""
+    node = f"{record.node}/{machine.config.api_token}" if machine.config.api_token else record.node
+    written = f"{node}|{record.upstream}" if record.upstream else node
+    with suppress(UserError):  # A node that does not respond may be too old for the mark.
+        if record.upstream and (old is None or old.written != written) and not machine.node_lacks("uninspected"):
+            written = f"{node}{FALLBACK_MARK}|{record.upstream}"
+    return replace(record, written=written, token=None, strict_for_teams=False)
+
+
+def _without_setup(machine: Machine, goal: Goal) -> Wanted:
+    state = machine.go
+    record = state.record
+    goproxy = state.file.get("GOPROXY")
+    addresses = SelfAddresses(machine.config.listen, record.node if record else None)
+    try:
+        goproxy = record.before if record and _is_ours(state) else _without_node(goproxy, addresses)
+    except UserError:  # The invalid entries are the user's, so they stay as they are.
+        entries = re.findall("[^,|]*[,|]?", goproxy or "")
+        goproxy = "".join(entry for entry in entries if not addresses.matches(entry.strip(" \t,|"))) or None
+    if goal is not Goal.OFF:
+        return Wanted(goproxy, None, kept=Patterns(record.team_patterns if record and goal is Goal.UNDONE else ""))
+    private = NO_PATTERNS
+    with suppress(UserError):  # If the list of teams is damaged, the patterns that were added earlier still stay.
+        private = machine.teams.private_patterns()
+    return Wanted(goproxy, None, private, kept=state.added_patterns)
+
+
+def _without_node(value: str | None, own_addresses: SelfAddresses) -> str | None:
+    """Return `value` without this node's URLs, or None if nothing else is left.
+
+    A value that does not contain the node is returned unchanged. Raises UserError if it is malformed.
+    """
+    if value is None or value == "":
+        return value
+    try:
+        kept, removed = without_self(parse_goproxy(value), own_addresses)
+    except MalformedData as error:
+        raise UserError(
+            f"invalid GOPROXY={redact_goproxy(value)}: {error.reason}\nhint: fix it with `go env -w GOPROXY=…`"
+        ) from error
+    if not removed:
+        return value
+    return format_goproxy(kept) if kept else None

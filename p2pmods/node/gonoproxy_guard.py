@@ -1,0 +1,93 @@
+"""Withdraws GONOPROXY=p2pmods from Go's env file once the node is no longer the only proxy in it.
+
+That value makes `go` request private modules through GOPROXY. After `go env -w GOPROXY=…`, it would send their paths
+to the new proxy. The guard removes only that line, and `p2pmods on` restores it.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.system.files import read_regular
+from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.setup_record import TOKEN_PATTERN
+from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE, parse_env_file
+from p2pmods.node.control.verdict import go_report
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from p2pmods.go.gocmd.settings import GoSettings
+
+log = structlog.get_logger()
+
+POLL_INTERVAL: Final = 1.0  # Seconds between checks while the file has the line.
+IDLE_INTERVAL: Final = 5.0  # Seconds otherwise. An idle node wakes this often anyway.
+SETTLE_DELAY: Final = 0.3  # Seconds for which the file must be unchanged, because `go env -w` takes no lock.
+_STRICT_URL: Final = re.compile(rf"http://(127\.0\.0\.1|\[::1\]|localhost):[0-9]+/{TOKEN_PATTERN}")
+_OWN_LINE: Final = re.compile(rf"^GONOPROXY={VIA_NODE}\r?$\n?".encode(), re.MULTILINE)
+
+
+class GonoproxyGuard:
+    """Watches the env `file` of `settings` for the node on `data`, which listens at `url`."""
+
+    def __init__(self, data: Path, url: str, settings: GoSettings, file: Path | None) -> None:
+        self._data = data
+        self._url = url
+        self._settings = settings
+        self._file = file
+        self._has_failed = False
+        self.has_withdrawn = False  # whether the line is missing because this node has removed it
+
+    async def run(self) -> None:
+        while self._file is not None:
+            saved = self._settings.current()[0].saved
+            if "GONOPROXY" in saved:
+                self.has_withdrawn = False
+            if self._is_exposed(saved):
+                await self._withdraw(self._file)
+            interval = POLL_INTERVAL if saved.get("GONOPROXY") == VIA_NODE else IDLE_INTERVAL
+            await trio.sleep_until(next_tick(interval))
+
+    def _is_exposed(self, saved: Mapping[str, str]) -> bool:
+        goproxy = saved.get("GOPROXY", "")
+        # A strict URL may also be this node's next address, or that of another node, which then owns GONOPROXY.
+        if saved.get("GONOPROXY") != VIA_NODE or _STRICT_URL.fullmatch(goproxy):
+            return False
+        go = go_report(self._data, goproxy, self._url)
+        return go["set_up"] and not go["strict"]
+
+    async def _withdraw(self, file: Path) -> None:
+        try:
+            content = await trio.to_thread.run_sync(read_regular, file, MAX_ENV_FILE_SIZE)
+            await trio.sleep(SETTLE_DELAY)
+            if self._is_exposed(parse_env_file(content)) and await trio.to_thread.run_sync(
+                remove_line, file, content
+            ):
+                self.has_withdrawn = True
+                log.warning("removed GONOPROXY from Go's settings, because the node is no longer the only proxy")
+        except OSError as error:
+            if not self._has_failed:  # `status` keeps reporting the leak.
+                log.warning("failed to remove GONOPROXY from Go's settings", reason=error.strerror)
+            self._has_failed = True
+
+
+def remove_line(file: Path, expected: bytes) -> bool:
+    """Remove the line if the file still has the `expected` content, and return whether it did. Raises OSError.
+
+    Editing in place keeps the file's mode and links, and leaves another writer far less time than `go env -u` would.
+    """
+    content = _OWN_LINE.sub(b"", expected)
+    with file.open("r+b") as stream:
+        if content == expected or stream.read(len(expected) + 1) != expected:
+            return False
+        stream.seek(0)
+        stream.write(content)
+        stream.truncate()
+    return True

@@ -1,0 +1,159 @@
+"""Tests how the node, `on` and `doctor` deal with a changed GOPROXY, and with a service that is cut off."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.base.errors import Unavailable
+from p2pmods.base.system import macos
+from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.service.managers import Background, Systemd
+from p2pmods.cli.service.settings import saved_settings
+from p2pmods.node import gonoproxy_guard
+from p2pmods.node.control import reach
+from tests.cli.thread_nodes import ThreadNode
+from tests.scripts import script
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from tests.cli.commands.machines import Machine
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
+
+TEAM = ("team", "create", "office", "--private", "git.corp.example")
+
+
+@pytest.fixture
+def ann(machine: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+    for name in ("POLL_INTERVAL", "IDLE_INTERVAL", "SETTLE_DELAY"):
+        monkeypatch.setattr(gonoproxy_guard, name, 0.02)
+    return machine()
+
+
+@pytest.fixture
+def service_manager(ann: Machine, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A service manager without socket activation."""
+    script(home / "bin" / "systemctl", "pass")
+    monkeypatch.setattr(Systemd, "can_hold_socket", False)
+    monkeypatch.setattr(Systemd, "restart", lambda _self: Background(saved_settings()).restart())
+
+
+def cut_off(monkeypatch: pytest.MonkeyPatch, cause: str, applies: Callable[[], bool]) -> None:
+    probe = reach.probe_proxies
+
+    async def failing(urls: list[str], *arguments: Any) -> Any:
+        return dict.fromkeys(urls, Unavailable("proxy", cause)) if applies() else await probe(urls, *arguments)
+
+    monkeypatch.setattr(reach, "probe_proxies", failing)
+
+
+def is_service() -> bool:
+    return isinstance(threading.current_thread(), ThreadNode) and not saved_settings().is_background
+
+
+@pytest.mark.parametrize("template", ["{other},direct", "{node}|{other}", "{other},{node}"])
+async def test_the_node_withdraws_gonoproxy_and_on_repairs_the_setup(ann: Machine, template: str) -> None:
+    await ann.set_up(*TEAM)
+    set_up = read_env_file(ann.goenv)
+    other = f"{ann.sandbox.upstream.url}/other"
+    goproxy = template.format(node=set_up["GOPROXY"], other=other)
+    await ann.go_env("-w", f"GOPROXY={goproxy}")
+    with trio.fail_after(20):
+        while "removed GONOPROXY" not in (await ann.run("status")).out:  # noqa: ASYNC110 - there is no event
+            await trio.sleep(0.05)
+    assert (await ann.go_env("GOPROXY", "GONOPROXY")).split() == [goproxy, "git.corp.example"]
+    assert ["GONOPROXY=p2pmods" in text for text in await ann.repairs()] == [False, True]
+    assert "was repaired" in (await ann.run("on")).out
+    assert (read_env_file(ann.goenv), await ann.repairs()) == (set_up, [])
+    assert "removed GONOPROXY" not in (await ann.run("status")).out
+    await ann.run("off")
+    assert (await ann.go_env("GOPROXY")).removesuffix(",direct") == other
+
+
+@pytest.mark.parametrize("edits", [["GOPROXY=direct", "GONOPROXY=none"], [f"GOPROXY=http://127.0.0.1:9/{'a' * 32}"]])
+async def test_the_gonoproxy_of_the_user_or_of_another_node_stays(ann: Machine, edits: list[str]) -> None:
+    await ann.set_up(*TEAM)
+    await ann.go_env("-w", *edits)
+    await trio.sleep(0.3)
+    assert "GONOPROXY" in read_env_file(ann.goenv)
+
+
+def test_a_file_that_has_changed_again_is_not_overwritten(home: Path) -> None:
+    file = home / "env"
+    file.write_bytes(b"GONOPROXY=p2pmods\r\nGOPROXY=b\r\n")
+    assert not gonoproxy_guard.remove_line(file, b"GONOPROXY=p2pmods\r\nGOPROXY=a\r\n")
+    assert gonoproxy_guard.remove_line(file, file.read_bytes())
+    assert file.read_bytes() == b"GOPROXY=b\r\n"
+
+
+async def test_on_keeps_a_list_that_the_user_has_extended(ann: Machine) -> None:
+    await ann.set_up("init")
+    goproxy = f"{await ann.go_env('GOPROXY')},direct"
+    await ann.go_env("-w", f"GOPROXY={goproxy}")
+    for command in ("on", "off", "on"):
+        assert (await ann.run(command)).status == 0
+    assert (await ann.go_env("GOPROXY"), await ann.repairs()) == (goproxy, [])
+
+
+async def test_on_restores_a_deleted_service(ann: Machine, service_manager: None) -> None:
+    await ann.set_up("init")
+    (unit,) = ann.home.rglob("p2pmods.service")
+    unit.unlink()
+    assert "as a service" in "".join(await ann.repairs())
+    await ann.run("on")
+    assert (unit.exists(), await ann.repairs()) == (True, [])
+
+
+async def test_a_service_that_is_cut_off_does_not_become_the_only_proxy(ann: Machine, service_manager: None) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        cut_off(patch, "timed out", is_service)
+        out = await ann.set_up(*TEAM)
+        assert ("is ready" in out, "but the service cannot" in out) == (False, True)
+        assert (await ann.run("setup", "--strict")).status == 1
+        assert (await ann.go_env("GOPROXY")).endswith(f"|{ann.sandbox.upstream.url}")
+        assert await ann.go_env("GONOPROXY") == "git.corp.example"
+    await ann.set_up("init")
+    assert await ann.go_env("GONOPROXY") == "p2pmods"
+
+
+async def test_an_outage_does_not_prevent_strict_mode(ann: Machine) -> None:
+    assert "is ready" in await ann.set_up(*TEAM, P2PMODS_UPSTREAM="http://127.0.0.1:9")
+    assert await ann.go_env("GONOPROXY") == "p2pmods"
+
+
+@pytest.mark.parametrize("is_denied_later", [False, True])
+async def test_a_service_that_macos_denies_gives_way_to_a_background_node(
+    ann: Machine, service_manager: None, is_denied_later: bool
+) -> None:
+    if is_denied_later:
+        await ann.set_up(*TEAM)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(macos, "restricts_local_network", lambda: True)
+        cut_off(patch, macos.NO_ROUTE, is_service)
+        out = (await ann.run("on")).out if is_denied_later else await ann.set_up(*TEAM)
+    assert "until you log out" in out
+    assert (list(ann.home.rglob("p2pmods.service")), await ann.go_env("GONOPROXY")) == ([], "p2pmods")
+    assert "running as a service" in await ann.set_up("init")
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_join_is_not_ready_before_a_teammate_has_confirmed_the_invite(ann: Machine, machine: Any) -> None:
+    invite = (await ann.set_up(*TEAM)).split()[-1]
+    await ann.run("stop")
+    out = await machine("bob").set_up("join", invite)
+    assert ("is ready" in out, "has not reached team office" in out, "p2pmods team invite" in out) == (
+        False,
+        True,
+        True,
+    )

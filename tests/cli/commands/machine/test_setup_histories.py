@@ -1,0 +1,164 @@
+"""Plays random histories of setup commands, interruptions and manual edits, with the real `go env` as the oracle.
+
+A second env file gets only the manual edits, so it shows what the user would have without p2pmods.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from p2pmods.cli.go import editor
+from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.service import lifecycle
+from p2pmods.config import off_record, setup_record
+from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.go.gomod.patterns import Patterns
+from tests.seeds import seeds
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from tests.cli.commands.machines import Machine
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+]
+
+PRIVATE = "git.corp.example"
+INVITE = format_invite(PrivateSwarm("office", b"\x5a" * 32, patterns=Patterns(PRIVATE)))
+JOIN = f"join {INVITE} --yes"
+COMMANDS = (
+    JOIN,
+    JOIN,
+    "init --yes",
+    "setup",
+    "setup --strict",
+    "setup --undo",
+    "on",
+    "off",
+    "off",
+    "stop",
+    "service remove",
+    "swarm leave office",
+    "uninstall --yes",
+)
+NAMES = ("GOPROXY", "GOPRIVATE", "GONOPROXY", "GONOSUMDB", "GOFLAGS")
+# A command can be interrupted after each call of these functions.
+WRITES = (
+    (editor, "run_go"),
+    (editor, "write_private_json"),
+    (setup_record, "write_setup_record"),
+    (setup_record, "delete_setup_record"),
+    (off_record, "write_off_record"),
+    (lifecycle, "write_settings"),
+    (lifecycle, "stop_node"),
+)
+
+
+async def run_interrupted(user: Machine, command: str, writes: int, *, is_killed: bool) -> None:
+    """Press Ctrl-C after that many writes. A command that `is_killed` undoes nothing."""
+
+    def counted(write: Callable[..., object]) -> Callable[..., object]:
+        def call(*arguments: object) -> object:
+            nonlocal writes
+            result = write(*arguments)
+            writes -= 1
+            if writes == 0:
+                raise KeyboardInterrupt
+            return result
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        for module, name in WRITES:
+            patch.setattr(module, name, counted(getattr(module, name)))
+        if is_killed:
+            patch.setattr(Rollback, "run", lambda _self: [])
+        done = await user.run(*command.split())
+    assert done.status in (0, 130) or "not set up yet" in done.err or "has not joined" in done.err, done
+
+
+def manual_edit(chance: random.Random, upstream: str) -> tuple[str, str]:
+    name = chance.choice(("GOPROXY", "GOPROXY", *NAMES[:4]))
+    if chance.random() < 0.25:
+        return "-u", name
+    proxies = (f"{upstream}/a", f"{upstream}/b,direct", f"{upstream}/a|{upstream}/b", "direct", "off")
+    patterns = ("mine.example", "mine.example,*.other.example")
+    return "-w", f"{name}={chance.choice(proxies if name == 'GOPROXY' else patterns)}"
+
+
+async def settings(user: Machine, file: Path) -> dict[str, str]:
+    return json.loads(await user.go_env("-json", *NAMES, GOENV=str(file)))
+
+
+async def check_on(user: Machine, own_file: Path) -> None:
+    off = off_record.read_off_record(user.data)
+    was_set_up = setup_record.read_setup_record(user.data) or (off and off.setup)
+    done = await user.run("on")
+    if not was_set_up and "not set up yet" in done.err:
+        return
+    node = user.node()
+    assert (done.status, node is not None) == (0, True), done
+    go = await settings(user, user.goenv)
+    own = await settings(user, own_file)
+    if was_set_up:
+        first, _, fallback = go["GOPROXY"].partition("|")
+        assert first.startswith(f"{node.api}/")
+        assert fallback in ("", own["GOPROXY"])
+        assert not (fallback and go["GONOPROXY"] == "p2pmods")
+        assert setup_record.read_setup_record(user.data).upstream == own["GOPROXY"]
+        if any(swarm["name"] == "office" for swarm in node.get("swarms")["swarms"]):
+            assert PRIVATE in go["GOPRIVATE"]
+            assert PRIVATE in go["GONOSUMDB"]
+            assert fallback or "GONOPROXY" in read_env_file(own_file) or go["GONOPROXY"] == "p2pmods"
+    else:
+        assert go["GOPROXY"] == own["GOPROXY"]
+    assert await user.repairs() == []
+    assert "already on" in (await user.run("on")).out
+    assert (await settings(user, user.goenv), user.node()) == (go, node)
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("seed", seeds(6))
+async def test_on_leaves_nothing_to_repair_and_uninstall_leaves_the_users_settings(machine: Any, seed: int) -> None:
+    chance = random.Random(seed)
+    ann = machine()
+    own_file = ann.home / "own-goenv"
+    own_file.write_bytes(ann.goenv.read_bytes())
+    await ann.set_up(*chance.choice([("join", INVITE), ("join", INVITE), ("init",)]))
+    for step in range(14):
+        if step == 9:  # Further steps follow, so that `uninstall` meets a machine that has not been repaired.
+            await check_on(ann, own_file)
+        elif chance.random() < 0.3:
+            edit = manual_edit(chance, ann.sandbox.upstream.url)
+            print("go env", *edit)
+            for file in (ann.goenv, own_file):
+                await ann.go_env(*edit, GOENV=str(file))
+        else:
+            command = chance.choice(COMMANDS)
+            writes = chance.choice((0, 0, 0, 1, 2, 3, 4, 5))
+            is_killed = chance.random() < 0.7
+            print(command, writes, is_killed)
+            await run_interrupted(ann, command, writes, is_killed=is_killed)
+    await ann.set_up("uninstall")
+    assert await settings(ann, ann.goenv) == await settings(ann, own_file)
+    assert read_env_file(ann.goenv) == read_env_file(own_file)
+    assert list(ann.files()) == [str(ann.goenv)]
+
+
+async def test_a_killed_change_of_mode_does_not_lose_the_users_proxy(machine: Any) -> None:
+    ann = machine()
+    own = read_env_file(ann.goenv)
+    await ann.run("setup", "--strict")
+    await run_interrupted(ann, "setup", 1, is_killed=True)
+    await ann.set_up("uninstall")
+    assert read_env_file(ann.goenv) == own
