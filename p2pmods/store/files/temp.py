@@ -237,6 +237,19 @@ def _create_in_system_temp() -> IO[bytes]:
 
 def _create_in_memory() -> IO[bytes]:
     """Create an in-memory file. Raises OSError, which it always does on systems other than Linux."""
-    if sys.platform != "linux" or not hasattr(os, "memfd_create"):  # A Python that was built for old glibc lacks it.
+    if sys.platform != "linux":
         raise OSError(errno.ENOSYS, "in-memory files are not supported")
-    return os.fdopen(os.memfd_create("p2pmods"), "r+b", buffering=0)
+    create = getattr(os, "memfd_create", _libc_memfd_create)
+    return os.fdopen(create("p2pmods"), "r+b", buffering=0)
+
+
+def _libc_memfd_create(name: str) -> int:
+    """Stand in for `os.memfd_create`, which a Python that was built for old glibc lacks. Raises OSError."""
+    import ctypes
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    close_on_exec = 1  # MFD_CLOEXEC
+    descriptor: int = libc.memfd_create(name.encode(), close_on_exec) if hasattr(libc, "memfd_create") else -1
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno() or errno.ENOSYS, "cannot create an in-memory file")
+    return descriptor
