@@ -10,7 +10,7 @@ import stat
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -223,10 +223,8 @@ def test_fifo_in_place_of_a_file_does_not_block(data: Path, name: str) -> None:
     store.close()
     (data / name).unlink(missing_ok=True)
     os.mkfifo(data / name)
-    with suppress(StoreError):
-        store = Store.open(data, limits=StoreLimits())
+    with suppress(StoreError), closing(Store.open(data, limits=StoreLimits())) as store:
         put_all(store)
-        store.close()
 
 
 def test_regular_file_is_rejected_as_data_directory(data: Path) -> None:

@@ -50,9 +50,9 @@ def test_only_the_checks_can_construct_checked_and_verified_files() -> None:
         CheckedFile(MOD.key, 1, "", H1, object())
     with pytest.raises(TypeError, match="must be created by admit"):
         VerifiedFile(MOD, source(SourceKind.PEER), (PROOF,), object())
-    with pytest.raises(ValueError, match="seal"):
+    with pytest.raises((ValueError, TypeError), match="seal"):  # The type depends on the Python version.
         replace(MOD, sha256="that of other bytes")
-    with pytest.raises(ValueError, match="seal"):
+    with pytest.raises((ValueError, TypeError), match="seal"):
         replace(verified, evidence=(PROOF,))
 
 
