@@ -32,6 +32,7 @@ PROSE = (
     "which `p2pmods team invite` prints",  # likewise
     "which `p2pmods team invite --ci LABEL` prints",  # likewise
     "ask an administrator to run `p2pmods team approve ",  # likewise
+    "on the machine that created the invite, run `p2pmods start` and `p2pmods doctor`",  # likewise
     "made by `p2pmods team create`",
     "that `p2pmods team create` printed",
     "or a target of `p2pmods get`",  # the help of a flag
@@ -39,6 +40,7 @@ PROSE = (
     "a node started with `p2pmods up`",
     "for the service with `p2pmods init`",  # Each user has only one service.
     "failed to start\nhint: run `p2pmods logs`",  # likewise
+    "after each login, run `p2pmods start`",  # likewise
     "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
     "guests of `p2pmods share`",

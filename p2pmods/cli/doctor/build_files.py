@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import re
 import threading
+from contextvars import copy_context
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import P2pmodsError, describe_error
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import read_regular
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.go.gocmd.settings import GoSettings
@@ -54,7 +56,7 @@ def check_build_files(data: Path, go: GoReport) -> list[Finding]:
         except (OSError, P2pmodsError) as error:
             findings.append(_unchecked(describe_error(error)))
 
-    thread = threading.Thread(target=check, daemon=True)
+    thread = threading.Thread(target=copy_context().run, args=[check], daemon=True)
     thread.start()
     thread.join(TIMEOUT)
     return [*findings, _unchecked("a directory does not respond")] if thread.is_alive() else findings
@@ -146,7 +148,7 @@ def _leak(path: Path) -> Finding:
 
 def _container(path: Path) -> Finding:
     text = f"{path} passes your GOPROXY to a container, which cannot reach the node at that address"
-    advice = "pass your usual proxy instead, or the address that `p2pmods config set docker true` prints"
+    advice = f"pass your usual proxy instead, or the address that `{suggest('config set docker true')}` prints"
     return replace(notice(_CHECK, text, advice), is_latent=True)
 
 

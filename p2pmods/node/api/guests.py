@@ -171,5 +171,5 @@ def _checksum_miss(route: SumdbRoute, request: Request) -> Response:
 
 
 def _not_found() -> Response:
-    message = "not found: this file is not shared\nhint: run `p2pmods get MODULE` on the sharing machine"
+    message = "not found: this file is not shared\nhint: ask the person who is sharing to add the module"
     return text(HTTPStatus.NOT_FOUND, message, [NO_STORE])
