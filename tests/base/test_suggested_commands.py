@@ -41,6 +41,7 @@ PROSE = (
     "for the service with `p2pmods init`",  # Each user has only one service.
     "failed to start\nhint: run `p2pmods logs`",  # likewise
     "after each login, run `p2pmods start`",  # likewise
+    ", then run `p2pmods init`",  # likewise
     "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
     "guests of `p2pmods share`",

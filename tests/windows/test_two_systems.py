@@ -82,7 +82,7 @@ async def test_guest_on_windows_needs_only_go(lan):
     async with teacher.up(), trio.open_nursery() as nursery:
         _, output = await teacher.start(nursery, "p2pmods", "share", until="GOPROXY=")
         project = student.project(module)
-        await student.run("go", "build", "-mod=mod", cwd=project, GOPROXY=re.search(r"GOPROXY=(\S+)", output)[1])
+        await student.run("go", "build", "-mod=mod", cwd=project, GOPROXY=re.search(r"http://\S+", output)[0])
         nursery.cancel_scope.cancel()
     assert (project / "go.sum").read_text() == sums
 

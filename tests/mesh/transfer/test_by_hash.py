@@ -155,7 +155,7 @@ async def test_why_reports_the_provider_of_a_pinned_file(world: World, cluster: 
     ann, bob = await start_pair(world, cluster)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
     report = await bob.control("GET", f"why?module={WIDGET.path}&version={WIDGET.version}")
-    [pinned] = report["pinned"]
+    [pinned] = [file for file in report["pinned"] if file["name"] != "mod"]  # The go.mod may have been prefetched.
     assert (report["files"], pinned["name"], pinned["h1"]) == ([], "zip", zip_h1(WIDGET, world.zips[WIDGET]))
     assert (pinned["source"]["kind"], pinned["source"]["id"]) == ("peer", ann.node_id)
 
