@@ -124,7 +124,6 @@ class Access:
     is_public_only: bool = False
     token_name: str | None = None
     is_container: bool = False
-    is_guest: bool = False  # a guest of `p2pmods share`
     obstacle: Obstacle | None = None
 
     @property

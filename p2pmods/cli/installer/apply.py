@@ -51,17 +51,17 @@ def apply(
     outcome = Outcome(difference)
     goal = difference.goal
     data = difference.machine.config.data
-    if goal in (Goal.OFF, Goal.UNDONE, Goal.REMOVED):
+    if goal.removes_node:
         outcome.backup = _prepare_removal(difference)
     with nullcontext(outer) if outer else Rollback() as rollback:
-        if goal in (Goal.SET_UP, Goal.FALLBACK, Goal.STRICT, Goal.ON):
+        if goal.adds_node:
             _start(outcome, rollback)
             if on_started and outcome.node:
                 on_started(outcome.node)
             _plan_again(outcome)
         if outcome.done.go is not None:
             editor.apply(outcome.done.go, rollback, os.environ, has_warned=goal is Goal.SET_UP)
-        if goal in (Goal.SET_UP, Goal.FALLBACK, Goal.STRICT, Goal.ON):
+        if goal.adds_node:
             rollback.keep_file(data / off_record.FILE_NAME)
             off_record.delete_off_record(data)
     if goal is Goal.OFF:  # Even if this fails, `go` no longer depends on the node.

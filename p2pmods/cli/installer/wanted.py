@@ -36,10 +36,20 @@ class Goal(Enum):
     UNDONE = auto()  # `setup --undo`: only the patterns that were added before the setup stay
     REMOVED = auto()  # `uninstall`: only the user's own settings stay
 
+    @property
+    def adds_node(self) -> bool:
+        """Whether the goal puts the node into GOPROXY."""
+        return self in (Goal.SET_UP, Goal.FALLBACK, Goal.STRICT, Goal.ON)
+
+    @property
+    def removes_node(self) -> bool:
+        """Whether the goal takes the node out of GOPROXY."""
+        return self in (Goal.OFF, Goal.UNDONE, Goal.REMOVED)
+
 
 def derive(machine: Machine, goal: Goal) -> Wanted:
     """Return the settings for `goal`. Raises UserError."""
-    if goal in (Goal.OFF, Goal.UNDONE, Goal.REMOVED):
+    if goal.removes_node:
         return _without_setup(machine, goal)
     state = _before_off(machine) if goal is Goal.ON else machine.go
     goproxy = state.file.get("GOPROXY")

@@ -1,6 +1,6 @@
 """Decides whether the node downloads for the guests of `p2pmods share`, or serves only what it has.
 
-One check stands in for the whole room. Without it, each request of each guest would wait for a dead uplink.
+One check stands in for all guests. Without it, each request of each guest would wait for a dead uplink.
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ downloaded is served from the cache or else is "not found". That response is the
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
@@ -50,7 +49,6 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.sources.sumdb_client.interface import SumdbClient
 
-GUEST: Final = replace(ANONYMOUS, is_guest=True)
 MAX_REQUIREMENTS: Final = 20_000  # versions that are remembered from the go.mod files that guests have received
 
 
@@ -108,7 +106,7 @@ class Guests:
         self, route: FileRoute | ListRoute | QueryRoute | SumdbRoute, client: str, target: str, *, cached_only: bool
     ) -> tuple[Response, bool]:
         """Return the response, and whether the upstream could be used for it."""
-        respond = partial(self._public_modules.respond, route, GUEST, client=client, target=target)
+        respond = partial(self._public_modules.respond, route, ANONYMOUS, client=client, target=target)
         if not cached_only and self.uplink.problem is None:
             with self.uplink.while_usable():
                 response = await respond(cached_only=False)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.base.httpd.message import prerender
 from p2pmods.builds.projects.go_sessions import obstacle_advice
@@ -227,7 +228,7 @@ class ModuleProxyApi:
                 except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
                     result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
                     response = self._file_response(result, target)
-                if access.is_guest:
+                if is_for_guest():
                     return response
                 self._failures.record_success(str(key))
                 self._record_served(result, access.session, client, pinned=pinned)

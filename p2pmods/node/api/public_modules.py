@@ -142,7 +142,7 @@ class PublicModulesApi:
                     if path is not None and not await self._proof(_looked_up(endpoint), cached_only):
                         return _not_found(access)
                     return await self._sumdb_api.respond(route, access, cached_only=cached_only)
-                case ListRoute() | QueryRoute(_, None) if cached_only and access.is_guest:
+                case ListRoute() | QueryRoute(_, None) if cached_only and is_for_guest():
                     return await self._usable_listing(route, access)
                 case _:
                     has_proxy = any(step.kind == "url" for step in self._upstream.steps)
@@ -174,7 +174,7 @@ class PublicModulesApi:
                 cached_only=cached_only,
                 client=client,
                 target=target,
-                plan=self._plan((is_anonymous, access.is_guest)),
+                plan=self._plan((is_anonymous, is_for_guest())),
                 recorded_h1=h1 or None,
                 falls_back=falls_back,
             )
@@ -315,7 +315,7 @@ class PublicModulesApi:
         if failure is not None:
             self._failures.count(failure)
             # A guest is refused by any upstream that needs this user's credentials.
-            if failure.verdict is FailureVerdict.REFUSED and not access.is_guest:
+            if failure.verdict is FailureVerdict.REFUSED and not is_for_guest():
                 return text(403, "p2pmods: this server or its upstream refuses the request", [NO_STORE])
         message = "p2pmods: the upstream or the checksum database is temporarily unavailable\nhint: try again later"
         return text(503, message, [NO_STORE])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import (
     InvalidPath,
     InvalidVersion,
@@ -107,7 +108,7 @@ class SumdbApi:
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
             response = await sumdb.lookup(module)
-        return _with_oldest_head(sumdb, response) if access.is_guest else response
+        return _with_oldest_head(sumdb, response) if is_for_guest() else response
 
 
 def _with_oldest_head(sumdb: SumdbClient, response: bytes) -> bytes:
