@@ -18,7 +18,7 @@ from p2pmods.cli.options import print_group_help
 # Each row has a command, its function in `cli/commands`, and a summary that starts with a verb. A group comes before
 # its subcommands.
 COMMANDS: Final = (
-    LazyCommand("init", "machine.init.init", "Set up this machine, and optionally create a team."),
+    LazyCommand("init", "machine.init.init", "Set up this machine to share with any node on the LAN."),
     LazyCommand("join", "machine.init.join", "Set up this machine and join a team."),
     LazyCommand("up", "lifecycle.node_process.run_node_process", "Run a node in the foreground."),
     LazyCommand(
@@ -122,14 +122,14 @@ COMMANDS: Final = (
 )
 # The sections of `--help`, and those that `help --all` adds. Every command is in one of them.
 SECTIONS: Final = {
-    "Get started": ("init", "team", "join", "status", "open", "doctor"),
+    "Get started": ("team", "join", "status", "open", "doctor"),
     "Build": ("projects", "run", "get", "check", "why", "publish"),
     "Manage": ("start", "stop", "on", "off", "config", "clean", "uninstall", "help"),
 }
 MORE_SECTIONS: Final = {
     "Share": ("build-cache", "export", "import", "share", "token", "pause", "resume"),
     "Inspect and repair": ("alarms", "logs", "peers", "offered", "verify", "rm", "hash", "demo", "version"),
-    "Low-level": ("up", "restart", "service", "setup", "swarm"),
+    "Low-level": ("init", "up", "restart", "service", "setup", "swarm"),
 }
 # These commands start or stop the node, or report its version themselves.
 _WITHOUT_VERSION_WARNING: Final = (
@@ -164,6 +164,7 @@ def app(ctx: click.Context, version: bool, licenses: bool) -> None:
     Examples:
       p2pmods team create office     # set up this machine and create a team
       p2pmods join INVITE            # set up each of the other machines
+      p2pmods team setup             # repeat or repair the setup later
       p2pmods help --all             # list every command
     """
     if version:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _COMMAND_HINTS: Final = {
     **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
     "serve": ("start the node", "start"),
-    "install": ("set up this machine", "init"),
+    "install": ("set up this machine and create a team", "team create NAME"),
     "invite": ("print a team's invite", "team invite"),
     "leave": ("leave a team", "team leave"),
     "log": ("read the node's log", "logs"),

@@ -198,7 +198,7 @@ def move_socket(data: Path, listen: Address) -> bool:
             manager.move_socket(listen)
         write_settings(replace(settings, socket=listen))
     except (UserError, OSError) as error:
-        warn(f"cannot move the service's socket to {listen}: {problem_of(error).text}\nhint: run `{suggest('init')}`")
+        warn(f"cannot move the socket to {listen}: {problem_of(error).text}\nhint: run `{suggest('team setup')}`")
         return False
     return True
 
@@ -208,7 +208,7 @@ def move_goproxy(data: Path, old_port: int, new_port: int) -> None:
     try:
         _move_goproxy(data, old_port, new_port)
     except UserError as error:
-        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('init')}`")
+        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('team setup')}`")
 
 
 def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:

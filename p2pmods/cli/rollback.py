@@ -13,7 +13,7 @@ from p2pmods.base.errors import P2pmodsError, describe_error, printable_problem
 from p2pmods.base.problems import HINT
 from p2pmods.base.system.files import open_for_reading, write_atomic
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
-from p2pmods.cli.terminal.output import warn
+from p2pmods.cli.terminal.output import echo_err, warn
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -26,25 +26,29 @@ class Rollback:
     """A list of undo actions. As a context manager, it runs them if its block fails or is interrupted.
 
     Register an action before its step where possible, because Ctrl-C can arrive at any point of the step. The action
-    must then also work if the step did nothing.
+    must then also work if the step did nothing. The message `undone` is printed once every action has succeeded.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, undone: str = "") -> None:
+        self._undone = undone
         self._actions: list[tuple[str, Callable[[], object]]] = []
-        self.failures: list[str] = []
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.failures = [] if kind is None else self.run()
+        if kind is None:
+            return
+        failures = self.run()
         with suppress(OSError):  # The terminal may be gone.
-            for failure in self.failures:
+            for failure in failures:
                 warn(f"{failure}{HINT}fix the cause, then run this command again")
+            if self._undone and not failures:
+                echo_err(self._undone)
 
-    def add(self, description: str, action: Callable[[], object]) -> None:
+    def add(self, description: str, action: Callable[[], object], *, runs_last: bool = False) -> None:
         """Register an action. `description` completes "failed to …"."""
-        self._actions.append((description, action))
+        self._actions.insert(0 if runs_last else len(self._actions), (description, action))
 
     def keep_file(self, path: Path) -> None:
         """Register the restoration of a file's current content, or its removal if it does not exist. Raises OSError.

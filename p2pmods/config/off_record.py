@@ -37,7 +37,7 @@ def is_off(data: Path) -> bool:
 
 def read_off_record(data: Path) -> OffRecord | None:
     """Return the record, or None if p2pmods is not off. Raises BrokenFile."""
-    return read_json(data / FILE_NAME, MAX_FILE_SIZE, _from_json, hint=f"set up again with `{suggest('init')}`")
+    return read_json(data / FILE_NAME, MAX_FILE_SIZE, _from_json, hint=f"set up again with `{suggest('team setup')}`")
 
 
 def _from_json(table: dict[str, Any]) -> OffRecord:

@@ -151,3 +151,15 @@ def _ascii_label(label: str) -> str:
         return label if label.isascii() else label.encode("idna").decode()
     except UnicodeError:
         return label
+
+
+def is_via_node(gonoproxy: str) -> bool:
+    """Return whether GONOPROXY has VIA_NODE, to which a script may have added patterns."""
+    return VIA_NODE in gonoproxy.split(",")
+
+
+def without_via_node(gonoproxy: str, goprivate: str) -> str:
+    """Return the value that GONOPROXY would have without p2pmods. VIA_NODE stands for its default, GOPRIVATE."""
+    if gonoproxy == VIA_NODE:
+        return ""
+    return ",".join(filter(None, (goprivate if item == VIA_NODE else item for item in gonoproxy.split(","))))

@@ -6,7 +6,12 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, parse_go_patterns
+from p2pmods.config.pattern_normalization import (
+    go_pattern_problem,
+    is_via_node,
+    parse_go_patterns,
+    without_via_node,
+)
 from p2pmods.config.team_patterns import overbroad_pattern_error
 from p2pmods.go.gomod.patterns import Patterns, can_match
 
@@ -83,7 +88,7 @@ def lists_from_go_env(values: Mapping[str, str]) -> PrivateLists:
     """Build the lists from GOPRIVATE, GONOPROXY and GONOSUMDB. The last two default to GOPRIVATE."""
     private = values.get("GOPRIVATE", "")
     no_proxy, no_sumdb = values.get("GONOPROXY") or private, values.get("GONOSUMDB") or private
-    no_proxy = private if no_proxy == VIA_NODE else no_proxy
+    no_proxy = (without_via_node(no_proxy, private) or private) if is_via_node(no_proxy) else no_proxy
     combined = ",".join(dict.fromkeys(filter(None, (private, no_proxy, no_sumdb))))
     private_list, no_proxy_list, no_sumdb_list = map(parse_go_patterns, (combined, no_proxy, no_sumdb))
     return PrivateLists(private_list, no_proxy_list, no_sumdb_list, goproxy=values.get("GOPROXY", ""))

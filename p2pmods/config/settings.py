@@ -223,7 +223,7 @@ class Config:
         ),
         may_be_empty=True,
         unset="none",
-        meaning="`p2pmods init`, `join` and `service install` also [save these environment variables]"
+        meaning="`p2pmods team create`, `join` and `team setup` also [save these environment variables]"
         "(../node.md#environment-variables) for the service.",
     )
     module_cache: Path | None = setting(  # None means off or unknown.
@@ -443,9 +443,10 @@ class Config:
             "--replicate",
             "WHOSE",
             "Keep the modules that projects need: 'team', 'own' or 'off'.",
-            "team after `init TEAM` or `join`, otherwise own",
+            "team after `team create` or `join`, otherwise own",
         ),
-        unset="`auto`: `team` in the teams that were set up with `init TEAM` or `join`, otherwise `own`; `off` if "
+        unset="`auto`: `team` in the teams that were set up with `team create`, `init TEAM` or `join`, otherwise "
+        "`own`; `off` if "
         "the environment variable `CI` is set",
         meaning="With `own`, the node [keeps the modules that this machine's projects need](../offline.md#projects). "
         "With `team`, it also announces those modules to its teams and keeps copies for teammates. With `off`, it "

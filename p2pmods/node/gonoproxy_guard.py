@@ -1,7 +1,8 @@
 """Withdraws GONOPROXY=p2pmods from Go's env file once the node is no longer the only proxy in it.
 
 That value makes `go` request private modules through GOPROXY. After `go env -w GOPROXY=…`, it would send their paths
-to the new proxy. The guard removes only that line, and `p2pmods on` restores it.
+to the new proxy. The guard removes only that value, and `p2pmods on` restores it. If the user has added patterns to
+the value, they stay, along with those of GOPRIVATE.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import trio
 
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.files import read_regular
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import is_via_node, without_via_node
 from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE, parse_env_file
 from p2pmods.node.control.verdict import go_report
@@ -31,7 +32,7 @@ POLL_INTERVAL: Final = 1.0  # Seconds between checks while the file has the line
 IDLE_INTERVAL: Final = 5.0  # Seconds otherwise. An idle node wakes this often anyway.
 SETTLE_DELAY: Final = 0.3  # Seconds for which the file must be unchanged, because `go env -w` takes no lock.
 _STRICT_URL: Final = re.compile(rf"http://(127\.0\.0\.1|\[::1\]|localhost):[0-9]+/{TOKEN_PATTERN}")
-_OWN_LINE: Final = re.compile(rf"^GONOPROXY={VIA_NODE}\r?$\n?".encode(), re.MULTILINE)
+_OWN_LINE: Final = re.compile(rb"^GONOPROXY=.*\n?", re.MULTILINE)
 
 
 class GonoproxyGuard:
@@ -52,13 +53,13 @@ class GonoproxyGuard:
                 self.has_withdrawn = False
             if self._is_exposed(saved):
                 await self._withdraw(self._file)
-            interval = POLL_INTERVAL if saved.get("GONOPROXY") == VIA_NODE else IDLE_INTERVAL
+            interval = POLL_INTERVAL if is_via_node(saved.get("GONOPROXY", "")) else IDLE_INTERVAL
             await trio.sleep_until(next_tick(interval))
 
     def _is_exposed(self, saved: Mapping[str, str]) -> bool:
         goproxy = saved.get("GOPROXY", "")
         # A strict URL may also be this node's next address, or that of another node, which then owns GONOPROXY.
-        if saved.get("GONOPROXY") != VIA_NODE or _STRICT_URL.fullmatch(goproxy):
+        if not is_via_node(saved.get("GONOPROXY", "")) or _STRICT_URL.fullmatch(goproxy):
             return False
         go = go_report(self._data, goproxy, self._url)
         return go["set_up"] and not go["strict"]
@@ -83,7 +84,10 @@ def remove_line(file: Path, expected: bytes) -> bool:
 
     Editing in place keeps the file's mode and links, and leaves another writer far less time than `go env -u` would.
     """
-    content = _OWN_LINE.sub(b"", expected)
+    saved = parse_env_file(expected)
+    rest = without_via_node(saved.get("GONOPROXY", "").strip(), saved.get("GOPRIVATE", "").strip())
+    line = f"GONOPROXY={rest}\n".encode(errors="surrogateescape") if rest else b""
+    content = _OWN_LINE.sub(lambda _: line, expected)
     with file.open("r+b") as stream:
         if content == expected or stream.read(len(expected) + 1) != expected:
             return False

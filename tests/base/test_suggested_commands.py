@@ -38,10 +38,10 @@ PROSE = (
     "or a target of `p2pmods get`",  # the help of a flag
     "trees that `p2pmods alarms show` lists",  # likewise
     "a node started with `p2pmods up`",
-    "for the service with `p2pmods init`",  # Each user has only one service.
+    "for the service with `p2pmods team setup`",  # Each user has only one service.
     "failed to start\nhint: run `p2pmods logs`",  # likewise
     "after each login, run `p2pmods start`",  # likewise
-    ", then run `p2pmods init`",  # likewise
+    ", then run `p2pmods team setup`",  # likewise
     "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
     "guests of `p2pmods share`",
@@ -69,6 +69,11 @@ def test_every_suggested_command_is_built_with_hint() -> None:
         if COMMAND.search(text) and not any(part in text for part in PROSE)
     ]
     assert not plain
+
+
+def test_no_hint_leads_to_init_which_shares_with_the_whole_network() -> None:
+    hint = re.compile(r"""suggest\([^)]*["']init\b|`p2pmods init""")
+    assert [path for path in MODULES if hint.search(text_of(path))] == []
 
 
 @pytest.mark.posix("the quotes and variables of sh")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import P2pmodsError, describe_error
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import read_regular
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import is_via_node
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import Finding, failed, notice
 
@@ -63,7 +63,7 @@ def check_build_files(data: Path, go: GoReport) -> list[Finding]:
 
 
 def _findings(data: Path, *, is_strict: bool) -> Iterator[Finding]:
-    may_leak = GoSettings(os.environ).get("GONOPROXY") == VIA_NODE
+    may_leak = is_via_node(GoSettings(os.environ).get("GONOPROXY"))
     here = _directories([Path.cwd()])
     for directory in here | _directories(_known_projects(data) if may_leak else ()):
         try:

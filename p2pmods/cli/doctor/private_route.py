@@ -36,4 +36,4 @@ def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
         yield skipped("private", "; ".join(filter(None, Problem.parse(warning))))
     else:
         text = warning or f"`go` does not get {patterns} from teammates, because it does not use the node"
-        yield failed("private", text, f"run `{suggest('init')}`")
+        yield failed("private", text, f"run `{suggest('team setup')}`")

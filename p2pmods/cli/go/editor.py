@@ -26,7 +26,7 @@ from p2pmods.cli.go.open_programs import SavedSettings, restart_request
 from p2pmods.cli.terminal.output import warn
 from p2pmods.config import setup_record
 from p2pmods.config.broken_files import read_or_tolerate, tolerate
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import VIA_NODE, is_via_node, without_via_node
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
@@ -216,11 +216,14 @@ def plan(state: GoState, wanted: Wanted) -> Change:
     added = {}
     for name in GO_NAMES:
         old = state.saved[name]
-        ours = [item for item in state.added[name] if wanted.private.matches(item) or wanted.kept.matches(item)]
-        rest = ",".join(item for item in old.split(",") if item in ours or item not in state.added[name])
+        is_withdrawn = name == "GONOPROXY" and is_via_node(old) and old != VIA_NODE and not is_strict
+        items = without_via_node(old, state.saved["GOPRIVATE"]) if is_withdrawn else old
+        earlier = [*state.added[name], *(state.added["GOPRIVATE"] if is_withdrawn else ())]
+        ours = [item for item in earlier if wanted.private.matches(item) or wanted.kept.matches(item)]
+        rest = ",".join(item for item in items.split(",") if item in ours or item not in earlier)
         new = list(split_patterns(_missing_patterns(state, name, rest, wanted.private, is_strict=is_strict)))
         value = ",".join(filter(None, [rest, *new]))
-        stage = Stage.HIDE if new else Stage.REVEAL
+        stage = Stage.HIDE if new or is_withdrawn else Stage.REVEAL
         if name == "GONOPROXY" and value in ("", VIA_NODE):
             value = VIA_NODE if wanted.via_node and is_strict else ""
             stage = Stage.REVEAL if value else Stage.HIDE

@@ -93,7 +93,7 @@ def private_route_warning(data: Path, environ: Mapping[str, str]) -> str | None:
     wrapper = f"build with `{suggest('run -- go build ./...')}`"
     if (obstacle := strict_mode_obstacle(environ)) is not None:
         return f"{problem}, because {obstacle}\nhint: {wrapper}"
-    return f"{problem}\nhint: run `{suggest('init')}` once, or {wrapper}"
+    return f"{problem}\nhint: run `{suggest('team setup')}` once, or {wrapper}"
 
 
 def is_strict(data: Path, environ: Mapping[str, str]) -> bool:

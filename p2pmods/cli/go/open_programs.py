@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
+from p2pmods.cli.terminal.output import first_few
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import TOKEN_PATTERN
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 
     from p2pmods.config.setup_record import SetupRecord
 
-MAX_NAMED: Final = 5  # Maximum number of programs that a message names.
 _STRICT_URL: Final = re.compile(rf"http://[^/,|]+/{TOKEN_PATTERN}")
 _LEAKS: Final = "send private module paths to the old proxy"
 _FAILS: Final = "cannot download modules"
@@ -66,7 +66,7 @@ def restart_request(before: Mapping[str, str], after: SavedSettings) -> Problem 
     harm = _LEAKS if has_begun else after.harm_to({"GOPROXY": before.get("GOPROXY", "")})
     if harm is None:
         return None
-    names = _names([name for name, _ in _harmed_programs(after)])
+    names = first_few([name for name, _ in _harmed_programs(after)])
     return Problem(
         f"editors that are open now keep the old GOPROXY, so their `go` commands {harm}",
         f"restart your editors{names and f', and the programs that started {names}'}",
@@ -77,7 +77,7 @@ def outdated_programs(settings: SavedSettings) -> Iterator[Problem]:
     """Yield a problem for each kind of harm that running programs suffer, naming the programs."""
     programs = list(_harmed_programs(settings))
     for harm in (_LEAKS, _FAILS):
-        if names := _names([name for name, suffered in programs if suffered == harm]):
+        if names := first_few([name for name, suffered in programs if suffered == harm]):
             yield Problem(
                 f"programs with an old GOPROXY variable {harm}: {names}",
                 "restart them, or the editors that started them; if they get the variable again, remove it from your "
@@ -103,8 +103,3 @@ def _harmed_programs(settings: SavedSettings) -> Iterator[tuple[str, str]]:
 def _is_p2pmods(command: list[str]) -> bool:
     """Return whether the command line runs this program, in which GOPROXY names only the upstream."""
     return any(re.split(r"[/\\]", word)[-1].removesuffix(".exe") == "p2pmods" for word in command[:4])
-
-
-def _names(names: list[str]) -> str:
-    more = len(names) - MAX_NAMED
-    return ", ".join(names[:MAX_NAMED]) + (f" and {more:,} more" if more > 0 else "")

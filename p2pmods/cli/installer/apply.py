@@ -20,6 +20,7 @@ from p2pmods.cli.installer.service import start_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lifecycle, lingering
+from p2pmods.cli.service.settings import settings_for
 from p2pmods.config import off_record
 from p2pmods.config.data_directory import make_data_directory
 
@@ -54,18 +55,19 @@ def apply(
     if goal.removes_node:
         outcome.backup = _prepare_removal(difference)
     with nullcontext(outer) if outer else Rollback() as rollback:
-        if goal.adds_node:
+        if goal.adds_node or goal is Goal.RUNNING:
             _start(outcome, rollback)
             if on_started and outcome.node:
                 on_started(outcome.node)
             _plan_again(outcome)
         if outcome.done.go is not None:
             editor.apply(outcome.done.go, rollback, os.environ, has_warned=goal is Goal.SET_UP)
-        if goal.adds_node:
+        if goal.adds_node or goal is Goal.RUNNING:
             rollback.keep_file(data / off_record.FILE_NAME)
             off_record.delete_off_record(data)
     if goal is Goal.OFF:  # Even if this fails, `go` no longer depends on the node.
-        lifecycle.disable_service(data)
+        if settings_for(data) is not None:
+            lifecycle.remove_service(keeps_settings=True)  # They still apply to commands and to `on`.
         lifecycle.stop_for_good(data)
     if goal is not Goal.REMOVED:  # `uninstall` reports lingering as a step of its own.
         outcome.messages += map(str, lingering.follow_lingering(data, outer))

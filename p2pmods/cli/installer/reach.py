@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 BACKGROUND_WARNING: Final = (
     "warning: macOS denies the service the local network, so the node runs in the background instead, until you log "
     "out or restart\nhint: after each login, run `p2pmods start` in Terminal\n"
-    f"hint: to start it at login, {macos.ALLOW_HINT}, then run `p2pmods init`"
+    f"hint: to start it at login, {macos.ALLOW_HINT}, then run `p2pmods team setup`"
 )
 
 
@@ -37,14 +37,14 @@ class Reach:
     @property
     def problem(self) -> Problem | None:
         listed = printable(", ".join(f"{name} ({cause})" for name, cause in self.gaps.items()), 600)
-        advice = f"check whether a firewall or a proxy setting blocks the service, then run `{suggest('init')}`"
+        advice = f"check whether a firewall or a proxy setting blocks the service, then run `{suggest('team setup')}`"
         return Problem(f"this terminal can reach {listed}, but the service cannot", advice) if listed else None
 
 
 def compare_reach(difference: Difference) -> Reach:
     """Test the running service, if `go` is going to depend on it or macOS may block it. Raises UserError."""
     config = difference.machine.config
-    is_due = difference.is_strict or macos.restricts_local_network()
+    is_due = difference.is_strict or (difference.goal.adds_node and macos.restricts_local_network())
     if not is_due or settings_for(config.data) is None or (node := find_node(config.data)) is None:
         return Reach()
     try:

@@ -14,11 +14,10 @@ from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
 from p2pmods.cli.client.version_check import other_running_version
-from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.service.environment import extra_variables
-from p2pmods.cli.service.managers import manager_of, service_manager
+from p2pmods.cli.service.managers import Systemd, background_advice, manager_of, service_manager
 from p2pmods.cli.service.settings import (
     ServiceSettings,
     saved_settings,
@@ -52,7 +51,7 @@ class ServicePlan:
         return _compare(replace(self.settings, is_background=True), self.config)
 
 
-def shell_settings(
+def _shell_settings(
     flags: Mapping[str, object], data: Path, earlier: ServiceSettings | None = None
 ) -> tuple[ServiceSettings, Config]:
     """Return what to save for a service with `flags` and this shell's variables, and the settings of its node."""
@@ -65,16 +64,26 @@ def shell_settings(
 def plan_service(flags: Mapping[str, object]) -> ServicePlan:
     """Plan a service with `flags`, added to those of an earlier one on the same data directory. Raises UserError."""
     data = data_directory_from_flags(flags)
-    lifecycle.permanent_executable(sys.executable, install_directory())
-    settings, config = shell_settings(flags, data, settings_for(data))
+    settings, config = _shell_settings(flags, data, settings_for(data))
     return _compare(replace(settings, is_background=not service_manager().is_available()), config)
+
+
+def plan_new_service(flags: Mapping[str, object]) -> ServicePlan:
+    """Plan to replace any service with one that has only `flags` and this shell's variables. Raises UserError."""
+    settings, config = _shell_settings(flags, data_directory_from_flags(flags))
+    before = saved_settings()
+    plan = _compare(settings, config, adds_socket=before is not None and before.socket is not None, is_forced=True)
+    if isinstance(manager := service_manager(), Systemd) and not manager.is_available():
+        cause = "systemd is not running for your user (common in containers, in WSL and after `su`)"
+        raise UserError(f"cannot install the service: {cause}", hint=background_advice())
+    return plan
 
 
 def plan_saved_service(data: Path) -> ServicePlan:
     """Plan the service that was saved for `data`. Without one, any running node will do. Raises UserError."""
     node = lifecycle.wait_and_find_node(data)
     saved = settings_for(data)
-    settings, config = (saved, load_service_settings(saved)) if saved else shell_settings({}, data)
+    settings, config = (saved, load_service_settings(saved)) if saved else _shell_settings({}, data)
     manager = manager_of(saved)
     if node is not None:
         lifecycle.check_lasting(node, data)
@@ -92,14 +101,17 @@ def plan_saved_service(data: Path) -> ServicePlan:
     return _compare(settings, config, adds_socket=False)
 
 
-def _compare(settings: ServiceSettings, config: Config, *, adds_socket: bool = True) -> ServicePlan:
+def _compare(
+    settings: ServiceSettings, config: Config, *, adds_socket: bool = True, is_forced: bool = False
+) -> ServicePlan:
     if adds_socket or settings.socket is not None:
         settings = lifecycle.with_socket(settings, config)
     before = saved_settings()
     node = find_node(settings.data)
     is_installed = settings == before and manager_of(before).installed() is not None
-    if is_installed and node is not None and _is_current(node, settings, config):
+    if is_installed and not is_forced and node is not None and _is_current(node, settings, config):
         return ServicePlan(settings, config, [])
+    lifecycle.permanent_executable(sys.executable, install_directory())
     lifecycle.check_not_leased(settings.data)
     action = "Start the node in the background" if settings.is_background else "Run the node as a service at login"
     lines = [START_STEP if is_installed else action]
@@ -129,18 +141,11 @@ def start_service(plan: ServicePlan, rollback: Rollback) -> RunningNode:
     settings = plan.settings
     if not plan.lines and (node := find_node(settings.data)) is not None:
         return node
-    ensure_free_port(settings.all_flags)  # The node would do this too, but its message would only reach the log.
-    if settings.socket is not None:
-        settings = lifecycle.with_socket(settings, load_service_settings(settings))
-    replace_service(settings, rollback)
-    return lifecycle.wait_for_node(settings)
-
-
-def replace_service(settings: ServiceSettings, rollback: Rollback) -> str:
-    """Install the service, after telling `rollback` how to restore the current one. Return where it is defined."""
+    settings = lifecycle.on_free_port(settings)
     if (saved := saved_settings()) is not None:  # `off` keeps them although no service is installed.
         rollback.add("restore the settings of the service", partial(write_settings, saved))
     before = lifecycle.installed_settings()
     was_running = before is not None and find_node(before.data) is not None
     rollback.add("restore the service", partial(lifecycle.restore_service, before, was_running=was_running))
-    return lifecycle.install_service(settings)
+    lifecycle.install_service(settings)
+    return lifecycle.wait_for_node(settings.data)

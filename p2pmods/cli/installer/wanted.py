@@ -27,10 +27,11 @@ if TYPE_CHECKING:
 class Goal(Enum):
     """What a command wants."""
 
-    SET_UP = auto()  # `init`, `join`: the node is the only proxy if a team shares private modules, or else the first
+    SET_UP = auto()  # `team create`, `join`: the node is the first proxy, or the only one if a team needs that
     FALLBACK = auto()  # `setup`: it comes before the user's proxies
     STRICT = auto()  # `setup --strict`: it is the only proxy, whatever the teams need
     ON = auto()  # `on`: it has the place that the last of these commands gave it
+    RUNNING = auto()  # `start`, `service install`: the node runs, whether or not `go` uses it
     FOLLOW_TEAMS = auto()  # `swarm`: GOPROXY changes only if no team needs strict mode anymore
     OFF = auto()  # `off`: the node is unused and stopped, but the teams' paths stay private
     UNDONE = auto()  # `setup --undo`: only the patterns that were added before the setup stay

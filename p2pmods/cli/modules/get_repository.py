@@ -26,7 +26,7 @@ from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.builds.projects.source_trees import CommitCopy, find_modules
 from p2pmods.cli.modules.get_plan import plan_module, workspace_of
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.cli.terminal.output import echo, echo_err, plural, size
+from p2pmods.cli.terminal.output import echo, echo_err, first_few, plural, size
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 
@@ -71,8 +71,7 @@ class Coverage:
 
 
 def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMED:,} more" if len(names) > MAX_NAMED else ""
-    return ", ".join(map(printable, names[:MAX_NAMED])) + more
+    return first_few([printable(name) for name in names], MAX_NAMED)
 
 
 class RepositoryGet:

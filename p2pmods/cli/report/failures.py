@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import quoted, suggest
-from p2pmods.cli.terminal.output import FailureLine, plural
+from p2pmods.cli.terminal.output import FailureLine, first_few, plural
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 
 if TYPE_CHECKING:
@@ -45,9 +45,8 @@ def failure_lines(
         if len(responses) > MAX_SOURCES:
             lines.append(f"  … and {plural(len(responses) - MAX_SOURCES, 'more source')}")
         if others:
-            more = f" and {len(others) - MAX_NAMES:,} more" if len(others) > MAX_NAMES else ""
-            names = ", ".join(display_name(other["name"]) for other in others[:MAX_NAMES])
-            lines.append(f"  same error for {names}{more}")
+            names = first_few([display_name(other["name"]) for other in others], MAX_NAMES)
+            lines.append(f"  same error for {names}")
     if hidden := sum(map(len, list(groups.values())[limit:])):
         lines.append(f"p2pmods: … and {plural(hidden, 'more failure')}")
     return lines + [f"hint: {advice}" for advice in _advice(failures, is_offline=is_offline)]

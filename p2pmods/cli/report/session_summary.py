@@ -8,7 +8,7 @@ from p2pmods.base.errors import printable
 from p2pmods.cli.report.failures import failure_lines, missing_text
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
 from p2pmods.cli.terminal.module_counts import join_with_and
-from p2pmods.cli.terminal.output import FailureLine, duration, plural, size
+from p2pmods.cli.terminal.output import FailureLine, duration, first_few, plural, size
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.sessions import (
@@ -155,5 +155,4 @@ def cooldown_text(report: SessionReport) -> str:
     Older nodes report none.
     """
     names = [printable(name) for name in report.get("held_back", [])]
-    more = f" and {len(names) - MAX_HIDDEN_NAMED} more" if len(names) > MAX_HIDDEN_NAMED else ""
-    return f"hidden by the cooldown: {', '.join(names[:MAX_HIDDEN_NAMED])}{more}" if names else ""
+    return f"hidden by the cooldown: {first_few(names, MAX_HIDDEN_NAMED)}" if names else ""

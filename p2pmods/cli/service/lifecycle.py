@@ -63,6 +63,12 @@ def with_socket(settings: ServiceSettings, config: Config) -> ServiceSettings:
     return replace(settings, socket=config.listen if is_possible else None, bridge_host=bridge_host)
 
 
+def on_free_port(settings: ServiceSettings) -> ServiceSettings:
+    """Move the service if its port is in use. The node would do that too, but would say so only in its log."""
+    ensure_free_port(settings.all_flags)
+    return settings if settings.socket is None else with_socket(settings, load_service_settings(settings))
+
+
 def installed_settings() -> ServiceSettings | None:
     """Return the service's settings if it is installed and they are readable."""
     settings = saved_settings()
@@ -83,8 +89,8 @@ def load_node_settings(data: Path, *, without: str = "") -> Config:
     return load_service_settings(settings_for(data) or settings_to_save({}, environ, data))
 
 
-def install_service(settings: ServiceSettings) -> str:
-    """Replace the service and any running node, and return where the service is defined. Raises UserError."""
+def install_service(settings: ServiceSettings) -> None:
+    """Replace the service and any running node. Raises UserError."""
     program, before = permanent_executable(sys.executable, install_directory()), installed_settings()
     if before is not None and before.is_background != settings.is_background:
         remove_service()
@@ -93,47 +99,46 @@ def install_service(settings: ServiceSettings) -> str:
     write_settings(settings)
     stop_running_node(settings.data)
     start_record().clear()
-    return manager_of(settings).install(program, settings.socket)
+    manager_of(settings).install(program, settings.socket)
 
 
 def restore_service(before: ServiceSettings | None, *, was_running: bool) -> None:
     """Go back to the service with the settings `before`, or to none."""
-    if before is not None and before.is_background and not was_running:
+    if before is None:
+        remove_service()
+    elif before.is_background and not was_running:
         remove_service()
         write_settings(before)
-    elif before is not None:
+    elif was_running:
         install_service(before)
-        if was_running:
-            wait_for_node(before)
-        else:
-            with suppress(UserError):  # It may have been stopped because it cannot start.
-                stop_node(wait_for_node(before), before.data)
+        wait_for_node(before.data)
     else:
-        remove_service()
+        install_service(before)
+        with suppress(UserError):  # It may have been stopped because it cannot start.
+            stop_node(wait_for_node(before.data), before.data)
 
 
 def restart_service(settings: ServiceSettings) -> RunningNode:
     """Restart the service's node, or start it if it is stopped, and wait until it responds. Raises UserError."""
     load_service_settings(settings)  # An invalid setting must not stop a working node.
-    ensure_free_port(settings.all_flags)
-    manager, moved = manager_of(settings), settings
-    if settings.socket is not None:
-        moved = with_socket(settings, load_service_settings(settings))
+    manager = manager_of(settings)
+    moved = on_free_port(settings)
     if moved != settings or manager.is_outdated():
         install_service(moved)
     else:  # The manager keeps the port open meanwhile.
         stop_running_node(settings.data)
         start_record().clear()  # A start that the user asks for is not delayed.
         manager.restart()
-    return wait_for_node(moved)
+    return wait_for_node(moved.data)
 
 
-def wait_for_node(settings: ServiceSettings) -> RunningNode:
-    """Wait for the service's node to respond. Raises UserError, with the cause from its log if possible."""
-    data, started = settings.data, time.monotonic()
+def wait_for_node(data: Path) -> RunningNode:
+    """Wait for the node that a manager is starting. Raises UserError, with the cause from its log if possible."""
+    settings = settings_for(data)
+    started = time.monotonic()
     while (node := find_node(data) or activate(data)) is None:
         waited = time.monotonic() - started
-        seems_gone = Background.has_failed() if settings.is_background else waited > START_TIMEOUT
+        seems_gone = Background.has_failed() if settings and settings.is_background else waited > START_TIMEOUT
         if (seems_gone and not is_locked(data)) or waited > LIMITS.start_timeout:
             raise start_failure(data)
         time.sleep(POLL_INTERVAL)
@@ -143,16 +148,13 @@ def wait_for_node(settings: ServiceSettings) -> RunningNode:
 def check_lasting(node: RunningNode, data: Path) -> None:
     """Raise UserError if `node` is a temporary one, which stops with the command that started it."""
     if is_leased(data) and not is_on_configured_port(node, load_node_settings(data)):
-        raise UserError(
-            "cannot start the service: another p2pmods command, such as `run` or `get`, is running its own node\n"
-            "hint: wait for that command to finish, then try again"
-        )
+        check_not_leased(data)
 
 
 def check_not_leased(data: Path) -> None:
     if is_leased(data) and find_node(data) is not None:
         raise UserError(
-            "cannot install the service: another p2pmods command, such as `run` or `get`, is using the node\n"
+            "cannot start the service: another p2pmods command, such as `run` or `get`, is using the node\n"
             "hint: wait for that command to finish, then try again"
         )
 
@@ -180,23 +182,17 @@ def is_installed() -> bool:
     return settings_file().exists() or service_manager().installed() is not None
 
 
-def remove_service() -> ServiceSettings | None:
+def remove_service(*, keeps_settings: bool = False) -> ServiceSettings | None:
     """Stop the service's node and remove the service. Return its settings if they were readable."""
     settings = saved_settings()
     manager = manager_of(settings)
     if manager.installed() and settings is not None:
         stop_running_node(settings.data)
     manager.remove()
-    remove_settings()
+    start_record().clear()
+    if not keeps_settings:
+        remove_settings()
     return settings
-
-
-def disable_service(data: Path) -> None:
-    """Remove the service of `data` but keep its settings, which still apply to commands and to `p2pmods on`."""
-    if (settings := settings_for(data)) is not None:
-        stop_running_node(data)
-        manager_of(settings).remove()
-        start_record().clear()
 
 
 def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:

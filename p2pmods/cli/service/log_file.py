@@ -20,18 +20,13 @@ MAX_LOG_SIZE: Final = 1 << 20  # Bytes. The older half of a longer log is discar
 ERROR_PREFIX: Final = "p2pmods: "
 
 
-def open_log(log: Path, copy_to: TextIO | None = None) -> TextIO:
-    """Open `log` for appending lines, which are also written to `copy_to`. Raises OSError."""
-    return _BoundedLog(log, copy_to)
-
-
-class _BoundedLog(io.TextIOWrapper):
-    """A log file that discards its older half whenever it exceeds MAX_LOG_SIZE.
+class BoundedLog(io.TextIOWrapper):
+    """A log file that discards its older half whenever it exceeds MAX_LOG_SIZE. Lines also go to `copy_to`.
 
     Text that cannot be written is dropped, because a node keeps serving when its disk is full.
     """
 
-    def __init__(self, log: Path, copy_to: TextIO | None) -> None:
+    def __init__(self, log: Path, copy_to: TextIO | None = None) -> None:
         file = io.FileIO(log, "a", opener=lambda path, flags: os.open(path, flags, 0o600))
         super().__init__(file, "utf-8", "backslashreplace", write_through=True)
         self._log, self._copy_to = log, copy_to

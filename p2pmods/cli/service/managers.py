@@ -23,11 +23,10 @@ from xml.sax.saxutils import escape
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.httpd.inherited import LAUNCHD_SOCKET_NAME
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.base.system import macos
 from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.base.system.programs import invocation, look_path, windows_program
 from p2pmods.cli.service import restarter
-from p2pmods.cli.service.log_file import LOG_FILE, open_log
+from p2pmods.cli.service.log_file import LOG_FILE, BoundedLog
 from p2pmods.cli.service.settings import find_restarter, saved_settings, settings_file, start_record
 from p2pmods.config.data_directory import make_data_directory
 
@@ -51,25 +50,23 @@ DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 class ServiceManager(Protocol):
     """The operating system's manager for user services. `can_hold_socket` means that it has socket activation."""
 
-    can_hold_socket: bool
+    can_hold_socket: bool = False
 
     def is_available(self) -> bool:
         """Return whether the manager is running for this user."""
 
-    def check(self) -> None:
-        """Raise UserError, with advice on what to do instead, if no service can be installed."""
-
     def installed(self) -> str | None:
         """Return where the service is defined, or None if it is not installed."""
 
-    def install(self, program: Path, socket: Address | None = None) -> str:
-        """Install or replace the service, start it, and return where it is defined. Raises UserError.
+    def install(self, program: Path, socket: Address | None = None) -> None:
+        """Install or replace the service, and start it. Raises UserError.
 
         If `socket` is given, the manager listens on that address and passes the socket to the node.
         """
 
     def holds_socket(self) -> bool:
         """Return whether the manager is listening for a service that was installed with a socket."""
+        return False
 
     def restart(self) -> None:
         """Start the node, ending any process that the service still has. Raises UserError."""
@@ -79,12 +76,10 @@ class ServiceManager(Protocol):
 
     def is_outdated(self) -> bool:
         """Return whether an earlier release defined the service for this program, with a slower restart."""
+        return False
 
     def remove(self) -> None:
         """Remove the service, or whatever a failed `install` left. The node must have stopped. Raises UserError."""
-
-    def advice(self) -> list[str]:
-        """Return the hints to print after `install`, without the `hint:` prefix."""
 
 
 def service_manager(platform: str = sys.platform) -> ServiceManager:
@@ -138,7 +133,7 @@ def end_restarter() -> None:
         time.sleep(restarter.POLL_INTERVAL)
 
 
-class Systemd:
+class Systemd(ServiceManager):
     """A systemd user unit. See https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html."""
 
     can_hold_socket = True
@@ -148,19 +143,10 @@ class Systemd:
         self._unit = home / "systemd" / "user" / f"{NAME}.service"
         self._socket_unit = self._unit.with_name(SOCKET_UNIT)
 
-    def check(self) -> None:
-        if not self.is_available():
-            in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf" * ("WSL_DISTRO_NAME" in os.environ)
-            raise UserError(
-                "cannot install the service: systemd is not running for your user "
-                "(common in containers, in WSL and after `su`)\n"
-                f"hint: run `{suggest('start')}` from the container's entrypoint or your shell's startup file{in_wsl}"
-            )
-
     def installed(self) -> str | None:
         return str(self._unit) if _is_our_unit(self._unit) else None
 
-    def install(self, program: Path, socket: Address | None = None) -> str:
+    def install(self, program: Path, socket: Address | None = None) -> None:
         for unit in (self._unit, self._socket_unit) if socket else (self._unit,):
             if unit.exists() and not _is_our_unit(unit):
                 raise UserError(
@@ -182,7 +168,6 @@ class Systemd:
         run_checked("systemctl", "--user", "daemon-reload")
         run_checked("systemctl", "--user", "enable", "--quiet", NAME)
         self.restart()
-        return str(self._unit)
 
     def _write_socket_unit(self, socket: Address) -> None:
         settings = saved_settings()
@@ -249,9 +234,6 @@ class Systemd:
             and _run("systemctl", "--user", "show-environment").returncode == 0
         )
 
-    def advice(self) -> list[str]:
-        return []
-
 
 def _is_our_unit(unit: Path) -> bool:
     try:
@@ -317,7 +299,7 @@ def _escaped(character: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in os.fsencode(character))  # A newline would start another setting.
 
 
-class Launchd:
+class Launchd(ServiceManager):
     """A launchd user agent. See launchd.plist(5) and launchctl(1). Only agents of earlier releases have a socket."""
 
     can_hold_socket = False  # launchd would keep the port open after Python is removed, and `go` would wait forever.
@@ -329,13 +311,10 @@ class Launchd:
     def is_available(self) -> bool:
         return _run("launchctl", "print", self._domain).returncode == 0  # It fails without a graphical login.
 
-    def check(self) -> None:
-        """Do nothing, because launchd is available to every user."""
-
     def installed(self) -> str | None:
         return str(self._plist) if self._plist.exists() else None
 
-    def install(self, program: Path, socket: Address | None = None) -> str:
+    def install(self, program: Path, socket: Address | None = None) -> None:
         retry_timeout = 0.0
         if self._plist.exists():
             self.stop()
@@ -343,7 +322,6 @@ class Launchd:
         self._plist.parent.mkdir(parents=True, exist_ok=True)
         self._plist.write_bytes(launchd_agent([str(program), *node_arguments()], socket))
         run_checked("launchctl", "bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
-        return str(self._plist)
 
     def holds_socket(self) -> bool:
         return _run("launchctl", "print", f"{self._domain}/{NAME}").returncode == 0
@@ -371,10 +349,6 @@ class Launchd:
         self.stop()
         self._plist.unlink(missing_ok=True)
 
-    def advice(self) -> list[str]:
-        text = f"if `{suggest('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW_HINT}"
-        return [text] if macos.restricts_local_network() else []
-
 
 def launchd_agent(command: Sequence[str], socket: Address | None = None) -> bytes:
     """Return the agent's property list. Raises UserError for a path that a property list cannot represent."""
@@ -398,24 +372,19 @@ def launchd_agent(command: Sequence[str], socket: Address | None = None) -> byte
         ) from error
 
 
-class TaskScheduler:
+class TaskScheduler(ServiceManager):
     """A Windows task that runs at logon. It needs no administrator as long as its trigger names this user.
 
     Task Scheduler does not restart a program that exits with an error, so the task runs a restarter.
     """
 
-    can_hold_socket = False
-
     def is_available(self) -> bool:
         return look_path("schtasks", os.environ) is not None
-
-    def check(self) -> None:
-        """Do nothing, because Task Scheduler is available to every user."""
 
     def installed(self) -> str | None:
         return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
 
-    def install(self, program: Path, socket: Address | None = None) -> str:
+    def install(self, program: Path, socket: Address | None = None) -> None:
         starter, arguments = program.with_name("pythonw.exe"), restarter_arguments(program)
         if standalone_binary() is not None or not starter.exists():
             starter, arguments = Path(windows_program("conhost")), ["--headless", str(program), *arguments]
@@ -426,10 +395,6 @@ class TaskScheduler:
             file.write_text(text, "utf-16")
             run_checked("schtasks", "/Create", "/F", "/TN", NAME, "/XML", str(file))
         run_checked("schtasks", "/Run", "/TN", NAME)
-        return f"the task {NAME}"
-
-    def holds_socket(self) -> bool:
-        return False
 
     def restart(self) -> None:
         self.stop()
@@ -439,22 +404,15 @@ class TaskScheduler:
         end_restarter()
         _run("schtasks", "/End", "/TN", NAME)
 
-    def is_outdated(self) -> bool:
-        return False
-
     def remove(self) -> None:
         if self.installed() is not None:
             self.stop()
             run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
 
-    def advice(self) -> list[str]:
-        return []
 
-
-class Background:
+class Background(ServiceManager):
     """A detached restarter in place of a service, as in containers and WSL."""
 
-    can_hold_socket = False
     _started: ClassVar[list[subprocess.Popen[bytes]]] = []  # The restarters that this command has started.
 
     def __init__(self, settings: ServiceSettings) -> None:
@@ -463,13 +421,10 @@ class Background:
     def is_available(self) -> bool:
         return True
 
-    def check(self) -> None:
-        """Do nothing, because any user can start a process."""
-
     def installed(self) -> str | None:
         return "a background process"
 
-    def install(self, program: Path, socket: Address | None = None) -> str:
+    def install(self, program: Path, socket: Address | None = None) -> None:
         self.stop()
         data = self._settings.data
         make_data_directory(data)
@@ -477,7 +432,7 @@ class Background:
         with ExitStack() as stack:
             output: TextIO | int = subprocess.DEVNULL
             with suppress(OSError):  # The node opens the log itself. This catches only the errors before that.
-                output = stack.enter_context(open_log(data / LOG_FILE))
+                output = stack.enter_context(BoundedLog(data / LOG_FILE))
             process = subprocess.Popen(
                 [program, *restarter_arguments(program)],
                 stdin=subprocess.DEVNULL,
@@ -489,21 +444,14 @@ class Background:
                 creationflags=flags,
             )
         self._started.append(process)
-        return "a background process"
 
     @classmethod
     def has_failed(cls) -> bool:
         """Return whether the node that this command started last has failed, or its restarter has."""
         return start_record().crashes > 0 or bool(cls._started and cls._started[-1].poll())
 
-    def holds_socket(self) -> bool:
-        return False
-
     def restart(self) -> None:
         self.install(Path(sys.executable))
-
-    def is_outdated(self) -> bool:
-        return False
 
     def remove(self) -> None:
         self.stop()
@@ -516,10 +464,12 @@ class Background:
             with suppress(subprocess.TimeoutExpired):
                 process.wait(UNLOAD_TIMEOUT)
 
-    def advice(self) -> list[str]:
-        in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
-        advice = f"add `{suggest('start')}` to ~/.profile or the container's entrypoint to survive a reboot"
-        return [advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)]
+
+def background_advice() -> str:
+    """Return how a node without a service manager survives a reboot."""
+    in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
+    advice = f"add `{suggest('start')}` to ~/.profile or the container's entrypoint to survive a reboot"
+    return advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)
 
 
 def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, str]) -> str:

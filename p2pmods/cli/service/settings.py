@@ -18,7 +18,7 @@ from p2pmods.base.errors import StoreError, UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import read_json
 from p2pmods.cli.service.environment import STALE_VARIABLES, environment_to_save, with_saved, without_settings
-from p2pmods.cli.service.log_file import LOG_FILE, open_log
+from p2pmods.cli.service.log_file import LOG_FILE, BoundedLog
 from p2pmods.cli.service.restarter import ARGUMENTS, StartRecord
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.data_directory import make_data_directory
@@ -145,7 +145,7 @@ def remove_settings() -> None:
 
 def read_settings(path: Path) -> ServiceSettings | None:
     """Return the settings in `path`, or None if it does not exist. Raises BrokenFile."""
-    return read_json(path, MAX_FILE_SIZE, _from_json, hint=f"run `{suggest('init')}` again")
+    return read_json(path, MAX_FILE_SIZE, _from_json, hint=f"run `{suggest('team setup')}`")
 
 
 def _from_json(fields: Any) -> ServiceSettings:
@@ -185,7 +185,7 @@ def enter_service(path: Path) -> dict[str, Any]:
     """
     settings = read_settings(path)
     if settings is None:
-        raise UserError(f"{path} does not exist\nhint: run `{suggest('init')}` again")
+        raise UserError(f"{path} does not exist\nhint: run `{suggest('team setup')}`")
     environ = with_saved(os.environ, settings.environ)
     for name in os.environ.keys() - environ.keys():
         del os.environ[name]
@@ -193,5 +193,5 @@ def enter_service(path: Path) -> dict[str, Any]:
     has_journal = sys.platform == "linux" and not settings.is_background
     with suppress(OSError, StoreError):  # The node reports an unusable directory, and can serve a read-only one.
         make_data_directory(settings.data)
-        sys.stdout = sys.stderr = open_log(settings.data / LOG_FILE, sys.stderr if has_journal else None)
+        sys.stdout = sys.stderr = BoundedLog(settings.data / LOG_FILE, sys.stderr if has_journal else None)
     return settings.flags

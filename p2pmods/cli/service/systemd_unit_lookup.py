@@ -44,15 +44,6 @@ class SystemdUnit:
         """Whether systemd restarts the process after a clean exit."""
         return self.restart in ("always", "on-success")
 
-    @property
-    def after_stop_message(self) -> str:
-        """The message that tells the user what happens after the process has been stopped."""
-        if self.restarts:
-            return (
-                f"systemd will restart it in a moment.\nhint: keep it stopped with `{self.control} stop {self.name}`"
-            )
-        return f"hint: start it again with `{self.control} start {self.name}`"
-
 
 def restart_unit(unit: SystemdUnit) -> None:
     """Restart `unit`, and wait until its old process has exited. Raises UserError."""

@@ -59,6 +59,12 @@ def print_messages(messages: Iterable[Problem | str]) -> None:
             echo(line)
 
 
+def print_rows(rows: Iterable[Sequence[str]]) -> None:
+    """Print an indented table on stdout."""
+    for line in table(rows, indent="  "):
+        echo(line)
+
+
 def with_retry_hint(problem: str) -> str:
     """Append the advice for a request that the node did not respond to."""
     return str(Problem(problem, f"check the node with `{suggest('status')}`, then try again"))
@@ -103,6 +109,7 @@ def render(text: str, stream: TextIO) -> str:
 
 def confirm(question: str, *, default: bool = False) -> bool:
     """Ask a yes-or-no question on the terminal and return whether the answer is yes."""
+    sys.stdout.flush()
     print(f"{question} {'[Y/n]' if default else '[y/N]'} ", end="", file=sys.stderr, flush=True)
     line = sys.stdin.readline()
     return line.strip().lower() in ("y", "yes") or (default and line.isspace())
@@ -195,6 +202,12 @@ def date(at: float) -> str:
 def plural(count: int, noun: str, plural_form: str = "") -> str:
     """Format a count with its noun: `1 module`, `2 modules`, `1,234 modules`."""
     return f"{count:,} {noun if count == 1 else plural_form or noun + 's'}"
+
+
+def first_few(names: Sequence[str], limit: int = 5) -> str:
+    """List the first `limit` names and count the rest: `a, b and 3 more`."""
+    more = len(names) - limit
+    return ", ".join(names[:limit]) + (f" and {more:,} more" if more > 0 else "")
 
 
 def module_count(usage: UsageReport | None) -> int:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError
 from p2pmods.config.off_record import is_off
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import is_via_node
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
@@ -41,7 +41,7 @@ def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") ->
     else:
         uses_node = record is not None and SelfAddresses(Address("", 0), record.node).matches(first.strip())
     strict = uses_node and not fallbacks
-    exposes = gonoproxy == VIA_NODE and not strict
+    exposes = is_via_node(gonoproxy) and not strict
     go: GoReport = {
         "set_up": record is not None,
         "uses_node": uses_node,

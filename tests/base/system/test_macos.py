@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import pytest
 
 from p2pmods.base.system import macos
-from p2pmods.cli.service.managers import service_manager
 from p2pmods.node.control.health import find_problems
 from tests.cli.commands.health.test_doctor import make_report
 from tests.mesh.discovery.test_mdns import announced, loopback_addresses, next_hint, tag  # noqa: F401 - a fixture
@@ -45,4 +44,3 @@ def test_permission_is_mentioned_only_from_macos_15(monkeypatch, release, is_men
     simulate_macos(monkeypatch, release)
     report = make_report(mesh__unreached=[{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}])
     assert (macos.ALLOW_HINT in str(find_problems(report))) == is_mentioned
-    assert (macos.ALLOW_HINT in str(service_manager("darwin").advice())) == is_mentioned

@@ -44,4 +44,4 @@ async def machine(
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Do not wait for teammates, in a test that has none."""
-    monkeypatch.setattr(init, "TEAMMATE_TIMEOUT", 0)
+    monkeypatch.setattr(init, "JOIN_TIMEOUT", 0)

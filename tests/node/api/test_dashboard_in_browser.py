@@ -265,7 +265,7 @@ async def test_dashboard_shows_the_verdict_the_team_and_compiled_packages(
         verdict = (await node.status())["verdict"]
         assert page.text("#verdict") == verdict["text"].replace("`", "")
         assert verdict["attention"][0]["text"] in page.text("#attention")
-        assert "p2pmods init" in page.text("#attention")
+        assert "p2pmods team setup" in page.text("#attention")
         for text in ("Team office", "corp.example", "Closed to the LAN"):
             assert text in page.text("#swarms")
         await in_thread(page.wait_text, "from ann (not a teammate)", "#transfers")

@@ -46,7 +46,7 @@ from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.report.projects import direct_files_advice
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural, table, warn
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, first_few, hint_lines, plural, table, warn
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
@@ -470,6 +470,5 @@ def _prefetch_hint(directory: Path) -> str:
 
 def _holders_text(name: str, holders: dict[str, list[str]] | None, peer_names: Mapping[str, str]) -> str:
     nodes = (holders or {}).get(name, [])
-    more = f" and {len(nodes) - MAX_HOLDERS} more" if len(nodes) > MAX_HOLDERS else ""
-    listed = ", ".join(peer_names.get(node, short_node_id(node)) for node in nodes[:MAX_HOLDERS])
-    return f"available from {listed or 'a peer'}{more}"
+    listed = first_few([peer_names.get(node, short_node_id(node)) for node in nodes], MAX_HOLDERS)
+    return f"available from {listed or 'a peer'}"

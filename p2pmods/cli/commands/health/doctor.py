@@ -35,7 +35,12 @@ from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural
 from p2pmods.config.load import GO_KEYS, load_config
-from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, normalize_patterns
+from p2pmods.config.pattern_normalization import (
+    VIA_NODE,
+    go_pattern_problem,
+    is_via_node,
+    normalize_patterns,
+)
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
@@ -323,7 +328,7 @@ def check_goproxy(
     shown = printable(redacted_value(value, config), 300)
     if state.get("exposes_private"):
         text = f"GONOPROXY={VIA_NODE} makes `go` send private module paths to {shown}"
-        command = go_reset_command("GONOPROXY", VIA_NODE.__eq__)
+        command = go_reset_command("GONOPROXY", is_via_node)
         if is_strict(config.data, os.environ):  # Only this shell's variable differs from the setup.
             advice = f"run `unset GOPROXY` to use the node again, or `{command}` to keep that proxy"
             return failed("GOPROXY", f"the GOPROXY variable bypasses the node, and {text}", advice)
@@ -341,15 +346,15 @@ def check_goproxy(
         if os.environ.get("GOPROXY"):
             return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
         return fixable("GOPROXY", text, suggest("on"))
-    return _check_set_up_node(config, record, node, on_demand=on_demand)
+    return check_set_up_node(config, record, node, on_demand=on_demand)
 
 
-def _check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | None, *, on_demand: bool) -> Finding:
+def check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | None, *, on_demand: bool) -> Finding:
     """Check that the node is where `setup` has pointed the `go` command."""
     if node is None and not on_demand:
         start = start_hint(config.data)
         if settings_for(config.data) is None:
-            start += f", or at every login with `{suggest('init')}`"
+            start += f", or at every login with `{suggest('team setup')}`"
         return failed("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
     if node is not None and urlsplit(node.api).port != urlsplit(record.node).port:
         text = f"`go` uses {record.node}, but the node is listening on {node.api}"
@@ -357,7 +362,7 @@ def _check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | 
         return (
             failed("GOPROXY", text, restart_hint(config.data))
             if is_set_up
-            else fixable("GOPROXY", text, suggest("init"))
+            else fixable("GOPROXY", text, suggest("team setup"))
         )
     return passed("GOPROXY", "`go` uses the node first")
 

@@ -147,8 +147,8 @@ def _hint_to_agree(report: StatusReport, data: Path) -> list[str]:
         (data / HINT_MARKER).touch(exist_ok=False)
     except OSError:
         return []
-    command = suggest(f"init {printable(replication['unasked'][0])}")
-    advice = f"run `{command}` again to let you and your teammates keep copies of each other's dependencies"
+    command = suggest(f"team setup --team {printable(replication['unasked'][0])}")
+    advice = f"run `{command}` to let you and your teammates keep copies of each other's dependencies"
     return ["", *hint_lines(advice)]
 
 
@@ -190,7 +190,7 @@ def problems_of(report: StatusReport, data: Path) -> list[Finding]:
     findings = [*find_problems(report), *(finding for finding in route if finding.remedy is not None)]
     if report["go"]["strict"] and lingering.is_needed(data) and not lingering.is_lingering():
         text = "`go` cannot download while you are logged out, because lingering is disabled for your account"
-        findings.append(notice("lingering", text, f"run `{suggest('init')}`, or {lingering.advice('enable')}"))
+        findings.append(notice("lingering", text, f"run `{suggest('team setup')}`, or {lingering.advice('enable')}"))
     findings[:0] = check_open_programs(data)
     findings += check_build_files(data, report["go"])
     is_alone = report["api"] is not None and any(not team["members"] for team in teams(report["swarms"]))
@@ -231,7 +231,7 @@ def next_step(report: StatusReport, data: Path) -> str:
         return ""
     if not go.get("off") and not teams(report.get("swarms", [])):
         return setup_hint()
-    return f"run `{suggest('on' if go.get('off') else 'init')}` to make `go` use it"
+    return f"run `{suggest('on' if go.get('off') else 'team setup')}` to make `go` use it"
 
 
 def format_status(report: StatusReport, data: Path, advice: str = "") -> list[str]:

@@ -19,7 +19,7 @@ from p2pmods.cli.service.lifecycle import (
     stop_node,
     wait_and_find_node,
 )
-from p2pmods.cli.terminal.output import echo, require_yes, table
+from p2pmods.cli.terminal.output import echo, print_rows, require_yes
 from p2pmods.proxy.alarms.kinds import alarm_subject
 from p2pmods.store.datadir.node_leases import is_leased
 
@@ -68,8 +68,7 @@ def unfreeze(data: Path | None, trust: str, *, skip_confirmation: bool) -> None:
     remembered = [] if trusts_local else _go_state(config, names)
     for name, alarm in zip(names, alarms, strict=True):
         echo(f"{printable(name)} signed two conflicting trees:")
-        for line in table(tree_rows(alarm["facts"] or {}), indent="  "):
-            echo(line)
+        print_rows(tree_rows(alarm["facts"] or {}))
     choice = "keeps the local tree" if trusts_local else "deletes the local tree"
     echo(f"This {choice} and accepts new records again. Continue only if you know which tree other users see.")
     for path in remembered:

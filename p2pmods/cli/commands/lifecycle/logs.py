@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from p2pmods.base.errors import UserError, printable
-from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.client.settings_and_store import data_directory
-from p2pmods.cli.commands.teams.team_plan import init_hint
+from p2pmods.cli.commands.teams.team_plan import setup_advice
 from p2pmods.cli.options import data_option
 from p2pmods.cli.service.log_file import LOG_FILE, read_log
 from p2pmods.cli.service.managers import NAME, Systemd, manager_of
@@ -60,7 +60,7 @@ def show(data: Path | None, *, lines: int, follow: bool) -> int:
             raise UserError(
                 "there is no log: the service is not installed, and a node started with `p2pmods up` logs to its "
                 "terminal",
-                hint=init_hint(directory, f"run the node as a service with `{suggest('init')}`"),
+                hint=setup_advice(directory, "run the node as a service"),
             )
         if isinstance(manager_of(settings), Systemd):  # The node is of an earlier release, or failed very early.
             return _show_journal(f"--user-unit={NAME}", lines, follow=follow)

@@ -12,39 +12,37 @@ from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import (
     data_directory,
-    data_directory_from_flags,
     load_service_settings,
     point_hints_at,
     version_check_pending,
 )
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.machine.setup import explain_stopped_node
-from p2pmods.cli.commands.teams.team_plan import init_hint
-from p2pmods.cli.installer.service import plan_saved_service, replace_service, shell_settings, start_service
-from p2pmods.cli.listen_port import ensure_free_port, goproxy_port, move_goproxy
+from p2pmods.cli.commands.teams.team_plan import setup_advice
+from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.machine import Machine
+from p2pmods.cli.installer.plan import Difference
+from p2pmods.cli.installer.service import ServicePlan, plan_new_service, plan_saved_service
+from p2pmods.cli.installer.wanted import Goal
+from p2pmods.cli.listen_port import goproxy_port, move_goproxy
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
-from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import activate, held_address, start_hint
 from p2pmods.cli.service.environment import extra_variables, variable_problems
 from p2pmods.cli.service.lifecycle import (
     cancel_restart,
     check_lasting,
-    check_not_leased,
     installed_settings,
     installed_settings_for,
     is_installed,
-    permanent_executable,
     remove_service,
     restart_service,
     stop_node,
     wait_and_find_node,
     wait_for_node,
-    with_socket,
 )
 from p2pmods.cli.service.managers import Systemd, manager_of, node_command, service_manager
 from p2pmods.cli.service.restarter import Restarter
@@ -57,8 +55,17 @@ from p2pmods.cli.service.settings import (
     start_record,
 )
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
-from p2pmods.cli.terminal.output import date, duration, echo, echo_json, print_messages, table, warn
-from p2pmods.config.off_record import delete_off_record, is_off
+from p2pmods.cli.terminal.output import (
+    date,
+    duration,
+    echo,
+    echo_json,
+    hint_lines,
+    print_messages,
+    print_rows,
+    warn,
+)
+from p2pmods.config.off_record import is_off
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import DEFAULT_HOST
 from p2pmods.store.datadir.node_leases import is_leased
@@ -92,40 +99,33 @@ def install(flags: Mapping[str, object]) -> None:
       p2pmods service install
       p2pmods service install --peer 10.1.2.3
     """
-    data = data_directory_from_flags(flags)
-    before = saved_settings()
-    settings, config = shell_settings(flags, data)
-    for problem in (*config.notices, *variable_problems(config, settings.environ)):
+    plan = plan_new_service(flags)
+    settings = plan.settings
+    data = settings.data
+    for problem in (*plan.config.notices, *variable_problems(plan.config, settings.environ)):
         warn(str(problem))
-    manager = service_manager()
-    permanent_executable(sys.executable, install_directory())
-    manager.check()
-    check_not_leased(data)
-    ensure_free_port(flags)  # The node would do this too, but its message would only reach the log.
-    if before is not None and before.socket is not None:
-        settings = with_socket(settings, load_service_settings(settings))
-    with Rollback() as rollback:
-        location = replace_service(settings, rollback)
-    try:
-        node = wait_for_node(settings)
-    except UserError as error:
-        raise UserError(f"the service was installed, but it {error}") from error
-    delete_off_record(data)
+    node = _apply(plan)
     _follow_with_goproxy(data, node)
     rows = [
-        ("Service", location),
+        ("Service", str(service_manager().installed())),
         ("Node", f"running at {node.api}"),
         ("Settings", f"{settings_file()} (your flags and variables; only you can read it)"),
         ("", "The node also reads config.toml each time it starts."),
         ("Variables", settings.variable_names),
     ]
-    hints = [*manager.advice(), *lingering.hints(settings)]
+    hints = lingering.hints(settings)
     if read_setup_record(data) is None:
-        hints.append(init_hint(data, f"run `{suggest('init')}` to make the `go` command use the node"))
+        hints.append(setup_advice(data, "make the `go` command use the node"))
     echo("Installed the service. It starts the node at login and restarts it after a crash.")
-    for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
-        echo(line)
-    print_messages(lingering.follow_lingering(data))
+    print_rows(rows)
+    print_messages(hint_lines(*hints))
+
+
+def _apply(plan: ServicePlan) -> RunningNode:
+    outcome = apply(Difference(Machine(plan.config), Goal.RUNNING, None, plan))
+    print_messages(outcome.messages)
+    assert outcome.node is not None
+    return outcome.node
 
 
 def remove() -> None:
@@ -163,21 +163,15 @@ def start_quietly() -> None:
         return
     settings = installed_settings()
     if settings is None:
-        advice = init_hint(data_directory(None), f"install it with `{suggest('init')}`")
-        raise UserError("the service is not installed", hint=advice)
+        raise UserError("the service is not installed", hint=setup_advice(data_directory(None), "install it"))
     point_hints_at(settings.data)
-    node = wait_and_find_node(settings.data) or activate(settings.data)
-    if node is None:
-        start_record().clear()
-        manager_of(settings).restart()
-        wait_for_node(settings)
-    else:
-        check_lasting(node, settings.data)
+    if wait_and_find_node(settings.data) or not activate(settings.data):  # Several shells may do this at once.
+        _ensure_running(settings.data)
 
 
 @data_option
 def start(data: Path | None) -> None:
-    """Uses the service if `p2pmods init` has installed one. Does nothing if the node is running, and does not make
+    """Uses the service if one is installed. Does nothing if the node is running, and does not make
     the `go` command use it.
 
     Examples:
@@ -188,10 +182,9 @@ def start(data: Path | None) -> None:
     node, is_new = _ensure_running(directory)
     echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
     if is_new and read_setup_record(directory) is None:
-        advice = init_hint(directory, f"run `{suggest('init')}` to make `go` use it and to start it at login")
-        echo(f"hint: {advice}")
-    elif not is_new and (port := goproxy_port(directory)) is not None and port != urlsplit(node.api).port:
-        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
+        echo(f"hint: {setup_advice(directory, 'make `go` use it and to start it at login')}")
+    elif not is_new:
+        _warn_if_goproxy_differs(directory, node)
 
 
 def _ensure_running(data: Path) -> tuple[RunningNode, bool]:
@@ -199,11 +192,8 @@ def _ensure_running(data: Path) -> tuple[RunningNode, bool]:
     if (node := wait_and_find_node(data)) is not None:
         check_lasting(node, data)
         return node, False
-    if (settings := installed_settings_for(data)) is not None:
-        node = restart_service(settings)
-    else:
-        with Rollback() as rollback:
-            node = start_service(plan_saved_service(data).in_background(), rollback)
+    settings = installed_settings_for(data)
+    node = restart_service(settings) if settings else _apply(plan_saved_service(data).in_background())
     _follow_with_goproxy(data, node)
     return node, True
 
@@ -246,11 +236,9 @@ def status(*, as_json: bool) -> int:
         rows = [*([("Service", location)] if location else []), ("Node", running), ("Data directory", str(data))]
         if held is not None:
             rows.insert(1, ("Socket", f"{held} (stays open while the node is stopped)"))
-        for line in table(rows, indent="  "):
-            echo(line)
+        print_rows(rows)
         if location is None:
-            advice = init_hint(data, f"install the service with `{suggest('init')}`")
-            echo(f"hint: {start_hint(data) if is_off(data) else advice}")
+            echo(f"hint: {start_hint(data) if is_off(data) else setup_advice(data, 'install the service')}")
         elif node is None:
             echo(f"hint: {start_hint(data)}, or read its log with `{suggest('logs')}`")
     return 0 if location is not None and node is not None else 1
@@ -269,7 +257,7 @@ def run() -> int:
 @data_option
 def stop(data: Path | None) -> None:
     """Waits for downloads in progress to finish. A service starts the node again at your next login and, after
-    `p2pmods init` or `p2pmods join`, at the next request from `go`. To keep it stopped, use `p2pmods off`.
+    the usual setup on Linux, at the next request from `go`. To keep it stopped, use `p2pmods off`.
 
     Examples:
       p2pmods stop
@@ -294,8 +282,10 @@ def stop(data: Path | None) -> None:
             with suppress(UserError):
                 manager.reset_start_limit()  # Stopping the node often is not a crash loop.
         _explain_next_start(directory)
+    elif unit is not None and unit.restarts:
+        echo(f"systemd will restart it in a moment.\nhint: keep it stopped with `{unit.command('stop')}`")
     elif unit is not None:
-        echo(unit.after_stop_message)
+        echo(f"hint: start it again with `{unit.command('start')}`")
     else:
         explain_stopped_node(directory)
 
@@ -324,7 +314,7 @@ def restart(data: Path | None) -> None:
     _check_not_off(directory)
     old = wait_and_find_node(directory)
     is_used = is_leased(directory)
-    if (settings := settings_for(directory)) is not None and manager_of(settings).installed():
+    if (settings := installed_settings_for(directory)) is not None:
         node = restart_service(settings)
         _warn_of_unsaved_variables(settings)
     elif old is None:
@@ -332,13 +322,22 @@ def restart(data: Path | None) -> None:
             "cannot restart the node: it is not running, and the service is not installed\n"
             f"hint: {start_hint(directory)}"
         )
+    elif (unit := find_systemd_unit(old.pid)) is not None:
+        restart_unit(unit)
+        node = wait_for_node(directory)
     else:
-        node = restart_other_unit(old, directory)
+        advice = setup_advice(directory, "make it a service")
+        raise UserError(
+            f"cannot restart the node: it was not started as a service (process {old.pid})",
+            hint=f"stop it with `{suggest('stop')}` and start it again, or {advice}",
+        )
     echo(f"{'Started' if old is None else 'Restarted'} the node. It is running at {node.api}.")
     if old is not None and is_used:
         echo(_WAS_IN_USE)
     if (version := other_running_version(directory)) is not None:
-        advice = "upgrade that installation" + f", or switch to this one with `{suggest('init')}`" * bool(settings)
+        advice = "upgrade that installation" + f", or switch to this one with `{suggest('team setup')}`" * bool(
+            settings
+        )
         warn(f"{describe_mismatch(version)}, because its service runs another installation\nhint: {advice}")
     _follow_with_goproxy(directory, node)
 
@@ -347,29 +346,18 @@ def _warn_of_unsaved_variables(settings: ServiceSettings) -> None:
     """Warn if the settings need variables of this shell that the service lacks, as after adding a bucket."""
     wanted = extra_variables(load_service_settings(settings), os.environ, {})
     if not settings.is_background and (names := sorted(wanted.keys() - settings.environ.keys())):
-        warn(f"the service does not have {', '.join(names)}\nhint: save them for it with `{suggest('init')}`")
+        warn(f"the service does not have {', '.join(names)}\nhint: save them for it with `{suggest('team setup')}`")
 
 
 def _follow_with_goproxy(data: Path, node: RunningNode) -> None:
     """If the `listen` setting has moved the node away from the port in GOPROXY, update GOPROXY or warn."""
     old_port = goproxy_port(data)
     new = urlsplit(node.api)
-    if old_port is None or new.port is None or old_port == new.port:
-        return
-    if new.hostname == DEFAULT_HOST:
+    if old_port and new.port and old_port != new.port and new.hostname == DEFAULT_HOST:
         move_goproxy(data, old_port, new.port)
-    if (record := read_setup_record(data)) is not None and urlsplit(record.node).port != new.port:
-        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('init')}`")
+    _warn_if_goproxy_differs(data, node)
 
 
-def restart_other_unit(node: RunningNode, data: Path) -> RunningNode:
-    """Restart a node that the user's own systemd unit runs. Raises UserError for any other node."""
-    unit = find_systemd_unit(node.pid)
-    if unit is None:
-        advice = init_hint(data, f"make it a service with `{suggest('init')}`")
-        raise UserError(
-            f"cannot restart the node: it was not started as a service (process {node.pid})",
-            hint=f"stop it with `{suggest('stop')}` and start it again, or {advice}",
-        )
-    restart_unit(unit)
-    return wait_for_node(ServiceSettings({"data": str(data)}, {}))
+def _warn_if_goproxy_differs(data: Path, node: RunningNode) -> None:
+    if goproxy_port(data) not in (None, urlsplit(node.api).port):
+        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{suggest('team setup')}`")

@@ -34,6 +34,7 @@ from p2pmods.cli.commands.lifecycle.installation_watch import (
     check_settings_if_trial,
     installed_files,
 )
+from p2pmods.cli.commands.teams.team_plan import is_set_up_or_in_team
 from p2pmods.cli.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
@@ -120,7 +121,7 @@ def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socke
         if not address.is_loopback and not may_serve_remote(config):
             raise UserError(
                 f"cannot serve {address}, on which the service manager listens: not a loopback address\n"
-                f"hint: run `{suggest('init')}` to apply the listen setting, or set allow_remote with a token"
+                f"hint: run `{suggest('team setup')}` to apply the listen setting, or set allow_remote with a token"
             )
     others = [str(address) for address in addresses if address.port != config.listen.port]
     return replace(config, allowed_hosts=(*config.allowed_hosts, *others))
@@ -355,9 +356,10 @@ def _limit_text(held: CacheReport) -> str:
 
 def _next_steps(config: Config, *, has_mesh: bool) -> list[tuple[str, str]]:
     is_set_up = read_setup_record(config.data) is not None
+    setup = "team setup" if is_set_up_or_in_team(config.data) else "team create NAME"
     steps = [
         ("Try a build", "run -- go build ./..."),
-        ("Turn p2pmods off", "off") if is_set_up else ("Use for all builds", "init"),
+        ("Turn p2pmods off", "off") if is_set_up else ("Use for all builds", setup),
         ("Open the dashboard", "open"),
     ]
     if has_mesh:

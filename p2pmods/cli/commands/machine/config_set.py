@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -36,7 +35,7 @@ from p2pmods.cli.service.lifecycle import (
 )
 from p2pmods.cli.service.settings import ServiceSettings, settings_file, settings_for, write_settings
 from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit, find_systemd_unit, restart_unit
-from p2pmods.cli.terminal.output import echo, echo_err, print_messages
+from p2pmods.cli.terminal.output import echo, print_messages
 from p2pmods.config.broken_files import Tolerance, tolerance
 from p2pmods.config.docker import docker_build_hint
 from p2pmods.config.settings import BY_KEY
@@ -98,28 +97,20 @@ def _change(directory: Path, file: ConfigFile, key: str, value: object) -> None:
     is_edited = file.values().get(key) != value
     is_changed = is_saved or is_edited
     notes: list[str] = []
-    rollback = Rollback()
-    restart = Rollback()
-    try:
-        with restart, rollback:  # After a failure, the old node starts only once its files are restored.
-            if is_edited:
-                rollback.add(f"restore {file.path}", file.restore)
-                file.save(key, value, is_secret=value is not None and contains_secret(key, value))
-            if is_saved:
-                notes.append(_forget_saved_value(directory, key, rollback))
-            if key == "listen" and is_changed and value is None:  # The default port may be another user's.
-                ensure_free_port({"data": str(directory)})
-            config = load_node_settings(directory, without=key)  # This checks the settings that depend on each other.
-            if key == "listen" and is_changed and value is not None:
-                _check_port(config, node)
-            notes += _apply(directory, key, node, restart, is_changed=is_changed)
-            if key in _IN_GOPROXY:
-                notes += _update_goproxy(load_node_settings(directory, without=key), rollback)
-    except BaseException:
-        if not (rollback.failures or restart.failures):
-            with suppress(OSError):  # The terminal may be gone.
-                echo_err(f"The setting {key} was not changed.")
-        raise
+    with Rollback(f"The setting {key} was not changed.") as rollback:
+        if is_edited:
+            rollback.add(f"restore {file.path}", file.restore)
+            file.save(key, value, is_secret=value is not None and contains_secret(key, value))
+        if service is not None and is_saved:
+            notes.append(_forget_saved_value(service, key, rollback))
+        if key == "listen" and is_changed and value is None:  # The default port may be another user's.
+            ensure_free_port({"data": str(directory)})
+        config = load_node_settings(directory, without=key)  # This checks the settings that depend on each other.
+        if key == "listen" and is_changed and value is not None:
+            _check_port(config, node)
+        notes += _apply(directory, key, node, rollback, is_changed=is_changed)
+        if key in _IN_GOPROXY:
+            notes += _update_goproxy(load_node_settings(directory, without=key), rollback)
     echo(_summary(key, config, file, is_removal=value is None, is_changed=is_changed))
     print_messages([*notes, *_advice(key, config)])
 
@@ -154,11 +145,9 @@ def _toml_value(key: str, text: str) -> object:
     return str(parsed) if isinstance(parsed, Path) else text  # In the file, a path would be relative to the file.
 
 
-def _forget_saved_value(data: Path, key: str, rollback: Rollback) -> str:
+def _forget_saved_value(service: ServiceSettings, key: str, rollback: Rollback) -> str:
     """Remove the flag and the variable that the service has for `key`, because they would override the file."""
-    service = settings_for(data)
     setting = BY_KEY[key]
-    assert service is not None
     rollback.keep_file(settings_file())
     flags = {name: raw for name, raw in service.flags.items() if name != key}
     environ = {name: text for name, text in service.environ.items() if name != setting.variable}
@@ -174,7 +163,7 @@ def _check_port(config: Config, node: RunningNode | None) -> None:
         raise UserError(f"cannot listen on {config.listen}: the port is in use", hint="choose another port")
 
 
-def _apply(data: Path, key: str, node: RunningNode | None, restart: Rollback, *, is_changed: bool) -> list[str]:
+def _apply(data: Path, key: str, node: RunningNode | None, rollback: Rollback, *, is_changed: bool) -> list[str]:
     """Restart the node if it does not have the new value yet, and return what to tell the user. Raises UserError."""
     service = installed_settings_for(data)
     if node is None:
@@ -186,26 +175,26 @@ def _apply(data: Path, key: str, node: RunningNode | None, restart: Rollback, *,
         if not is_changed and not (running and key in running["restart_needed"]):
             return []
         if is_leased(data):
-            return [f"warning: another command is using the node, so it keeps the old value\n{_hint(data)}"]
+            return [f"warning: another command uses the node, so it keeps the old value\nhint: {restart_hint(data)}"]
         unit = None if service is not None else find_systemd_unit(node.pid)
         if service is None and running and (override := running["overrides"].get(key)):
             origin = printable(override["origin"])
             return [f"warning: the running node's {origin} overrides this value\nhint: start the node without it"]
         if unit is not None:
-            return [_restart_unit(unit, node, data, restart)]
+            return [_restart_unit(unit, node, data, rollback)]
     if service is None:
-        return [f"warning: the node runs in the foreground, so it keeps the old value\n{_hint(data)}"]
-    restart.add("restart the node", partial(_restore_node, service, was_running=node is not None))
+        return [f"warning: the node runs in the foreground, so it keeps the old value\nhint: {restart_hint(data)}"]
+    rollback.add("restart the node", partial(_restore_node, service, was_running=node is not None), runs_last=True)
     return [f"{'Restarted' if node else 'Started'} the node. It is running at {restart_service(service).api}."]
 
 
-def _restart_unit(unit: SystemdUnit, node: RunningNode, data: Path, restart: Rollback) -> str:
+def _restart_unit(unit: SystemdUnit, node: RunningNode, data: Path, rollback: Rollback) -> str:
     """Restart a unit that p2pmods did not install. A refusal is only a warning, because the value is not at fault."""
 
     def is_untouched() -> bool:
         return (current := find_node(data)) is not None and current.token == node.token
 
-    restart.add("restart the node", lambda: None if is_untouched() else restart_unit(unit))
+    rollback.add("restart the node", lambda: None if is_untouched() else restart_unit(unit), runs_last=True)
     try:
         restart_unit(unit)
     except UserError as error:
@@ -213,11 +202,7 @@ def _restart_unit(unit: SystemdUnit, node: RunningNode, data: Path, restart: Rol
             raise
         cause, advice, _ = problem_of(error)
         return f"warning: the node keeps the old value until it restarts ({cause})\nhint: {advice}"
-    return f"Restarted the node. It is running at {wait_for_node(ServiceSettings({'data': str(data)}, {})).api}."
-
-
-def _hint(data: Path) -> str:
-    return f"hint: {restart_hint(data)}"
+    return f"Restarted the node. It is running at {wait_for_node(data).api}."
 
 
 def _restore_node(service: ServiceSettings, *, was_running: bool) -> None:
@@ -234,7 +219,7 @@ def _update_goproxy(config: Config, rollback: Rollback) -> Iterator[str]:
         return
     machine = Machine(config)
     if machine.go.setup is None:
-        yield f"warning: you have changed GOPROXY, so it was not updated\nhint: run `{suggest('init')}`"
+        yield f"warning: you have changed GOPROXY, so it was not updated\nhint: run `{suggest('team setup')}`"
         return
     change = plan_go(machine, Goal.ON)
     apply(change, rollback, os.environ)

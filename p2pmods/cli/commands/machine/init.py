@@ -1,4 +1,4 @@
-"""`p2pmods init` and `p2pmods join`: set up a machine in one step, or leave it as it was.
+"""`p2pmods team create`, `join`, `team setup` and `init`: set up a machine in one step, or leave it as it was.
 
 The order of the steps keeps `go` working even if this process is killed:
 
@@ -11,33 +11,33 @@ from __future__ import annotations
 
 import os
 import sys
-import time
-from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
+from typing import TYPE_CHECKING
 
 import click
 
 from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.problems import HINT, Code
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.base.system import macos
-from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.client.version_check import other_running_version, restart_hint
 from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.commands.machine.init_plan import Request, make_plan, with_answer
 from p2pmods.cli.commands.machine.setup import setup_warnings
-from p2pmods.cli.commands.teams import build_cache
+from p2pmods.cli.commands.teams.swarm import JOIN_TIMEOUT, invalid_invite, require_valid_invite, wait_for_teammates
 from p2pmods.cli.commands.teams.team import print_invite
-from p2pmods.cli.commands.teams.team_plan import choose_team, exposure_lines, new_recovery_code, require_valid_ticket
-from p2pmods.cli.go import editor
+from p2pmods.cli.commands.teams.team_plan import (
+    choose_team,
+    exposure_lines,
+    is_set_up_or_in_team,
+    new_recovery_code,
+)
 from p2pmods.cli.go.goprivate import private_route_warning
-from p2pmods.cli.go.goproxy import node_url
+from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.apply import Outcome, apply
 from p2pmods.cli.options import (
     TEAM_HELP,
@@ -49,35 +49,39 @@ from p2pmods.cli.options import (
     with_settings,
     yes_option,
 )
+from p2pmods.cli.report.mesh import teammates_text
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lingering
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.environment import variable_problems
-from p2pmods.cli.service.managers import manager_of
-from p2pmods.cli.terminal.output import confirm, echo, echo_err, plural, print_messages, require_yes, table, warn
+from p2pmods.cli.service.managers import background_advice
+from p2pmods.cli.service.settings import settings_for
+from p2pmods.cli.terminal.output import (
+    confirm,
+    echo,
+    print_messages,
+    print_rows,
+    require_yes,
+    warn,
+)
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
 from p2pmods.config.load import has_custom_sumdb
+from p2pmods.config.off_record import is_off
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.config.values import Replicate
 from p2pmods.node.control.team_health import membership_problems
-from p2pmods.node.control.verdict import PUBLIC, go_report
+from p2pmods.node.control.verdict import PUBLIC
 from p2pmods.store.datadir.lifecycle import delete, is_locked
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from p2pmods.base.reports.mesh import InviteReport, SwarmReport
     from p2pmods.base.reports.team import IssuedInvite
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.commands.machine.init_plan import Plan, TeamChange
-    from p2pmods.config import Config
-
-TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
-SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.
-POLL_INTERVAL: Final = 0.1  # Seconds.
-MAX_NAMED: Final = 4  # Maximum number of teammates that the result names.
 
 
 @click.argument("team", metavar="[TEAM]", required=False)
@@ -119,8 +123,8 @@ def init(
 def join(
     flags: Flags, words: Sequence[str], *, public: bool, build_cache: bool | None, skip_confirmation: bool
 ) -> None:
-    """Does everything that `p2pmods init` does, but shares only with the team. INVITE is printed by `p2pmods team
-    create` and `p2pmods team invite`. Afterward, `go build` gets public and private modules from your teammates.
+    """Starts a node as a background service, joins the team and makes the `go` command use the node. INVITE is
+    printed by `p2pmods team create` and `p2pmods team invite`. Shows its plan and asks before it changes anything.
 
     Examples:
       p2pmods join office:vxxi4kabhqzg...
@@ -139,7 +143,7 @@ def join(
 def create_team(
     flags: Flags, team: str, patterns: str | None, *, public: bool, build_cache: bool | None, skip_confirmation: bool
 ) -> None:
-    """Does everything that `p2pmods init` does, shares only with the team, and prints the command that teammates run
+    """Starts a node as a background service, makes the `go` command use it, and prints the command that teammates run
     to join. It also prints the recovery code, which you need to add or replace an administrator. Keep it safe.
 
     Examples:
@@ -158,7 +162,7 @@ def set_up_machine(request: Request, *, skip_confirmation: bool) -> None:
     plan = make_plan(request, may_ask=may_ask)
     if steps := plan.steps():
         echo("This will:")
-        _print_steps(steps)
+        print_rows(("-", step) for step in steps)
     has_question = plan.team is not None and bool(plan.team.offered)
     if not has_question and (steps or skip_confirmation or request.private):
         _print_consequences(plan)
@@ -183,23 +187,29 @@ def _carry_out(plan: Plan, success: str) -> None:
         invite = None if plan.team is None else _connect_to_team(node, plan.team, request)
         issued = _found_team(node, plan)
 
-    with _all_or_nothing(data) as rollback:
+    with Rollback("Setup did not finish, so its changes were undone.") as rollback:
+        if is_locked(data):
+            rollback.add("check the node", partial(_warn_if_stopped, data))
+        if not data.exists():
+            rollback.add(f"delete {data}", partial(_delete_data, data))
         warnings = [] if is_old_node else _change_swarms(plan, rollback)
         outcome = apply(plan.difference, rollback, enter_team)
         done = outcome.done
         plan = replace(plan, service=done.service or plan.service, go=done.go or plan.go)
-        if plan.enables_build_cache:
-            build_cache.turn_on(data, rollback, trimpath=True)
-        node = _check_node(done.machine.config)
+        node = outcome.node
+        assert node is not None
         swarms = node.get("swarms")["swarms"]
         settings = plan.service.settings
         problems = [*variable_problems(plan.service.config, settings.environ), plan.go.restart_request()]
         warnings += [*(f"warning: {item}" for item in problems if item), *outcome.messages, *setup_warnings(done)]
+        if plan.enables_build_cache:  # This comes last, because it undoes only its own failure.
+            build_cache.turn_on(data, trimpath=True)
     record_use(Path(), data)
-    print_messages([_pending_text(plan, outcome, swarms) or success])
-    _print_lines(table(_result_rows(plan, node, swarms), indent="  "))
-    advice = [*manager_of(settings).advice(), *lingering.hints(settings)]
-    print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*advice, *_hints(plan, swarms)))])
+    joined = next(swarm for swarm in swarms if swarm["name"] == invite.name) if invite and request.invite else None
+    print_messages([_pending_text(outcome, joined) or success])
+    print_rows(_result_rows(plan, node, swarms))
+    advice = [background_advice()] if settings.is_background else lingering.hints(settings)
+    print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*advice, *_hints(plan, joined)))])
     if issued is not None:
         echo(
             "\nThis is the team's recovery code. You need it to add or replace an administrator. It is not stored, "
@@ -225,34 +235,28 @@ def _carry_out(plan: Plan, success: str) -> None:
 @with_settings
 def repeat_for_team(flags: Flags, team_name: str | None, *, public: bool | None, skip_confirmation: bool) -> None:
     """Saves this shell's variables for the service, repairs Go's settings, and asks again whether to share private
-    modules. This machine stays in the team.
+    modules. This machine stays in its teams, if it has any.
 
     Examples:
       p2pmods team setup
       p2pmods team setup --no-public --yes
     """
     config = load_settings(flags, show_notices=False)
-    team = choose_team(config.data, team_name)
-    if public is None:
-        public = read_memberships(config).public
-    set_up_machine(Request(flags, team.name, public=public), skip_confirmation=skip_confirmation)
-
-
-def _print_steps(steps: list[str]) -> None:
-    _print_lines(table([("-", step) for step in steps], indent="  "))
+    memberships = read_memberships(config)
+    # On a new machine, a setup without a team would share with the whole network.
+    if not (is_set_up_or_in_team(config.data) or is_off(config.data) or settings_for(config.data)):
+        raise UserError("p2pmods is not set up yet", hint=setup_hint())
+    if team_name is not None or public is not None or len(memberships.teams) == 1 or memberships.unset_team:
+        team_name = choose_team(config.data, team_name).name
+    request = Request(flags, team_name, public=memberships.public if public is None else public)
+    set_up_machine(request, skip_confirmation=skip_confirmation)
 
 
 def _print_consequences(plan: Plan) -> None:
-    """Print what sharing private modules means, for a user who is not asked about it separately."""
-    if plan.team is not None:
-        _print_lines(exposure_lines(plan.service.config, plan.team.wanted))
-    _print_lines(plan.query_limits())
-
-
-def _print_lines(lines: Iterable[str]) -> None:
-    for line in lines:
+    """Print what sharing private modules means."""
+    exposure = [] if plan.team is None else exposure_lines(plan.service.config, plan.team.wanted)
+    for line in (*exposure, *plan.query_limits()):
         echo(line)
-    sys.stdout.flush()  # Questions go to standard error.
 
 
 def _ask_about_private_modules(plan: Plan) -> Plan:
@@ -260,11 +264,9 @@ def _ask_about_private_modules(plan: Plan) -> Plan:
     if plan.team is None or not plan.team.offered:
         return plan
     sharing = with_answer(plan, shares=True)
-    assert sharing.team is not None
-    team = sharing.team.wanted
-    is_shared = bool(plan.team.wanted.patterns)
+    team = plan.team.wanted
     echo("\nYour team can also share private modules, so that builds work while your Git host is down.")
-    _print_lines(exposure_lines(plan.service.config, team))
+    _print_consequences(sharing)
     if plan.service.config.replicate in (None, Replicate.TEAM):
         echo("This machine then also keeps copies of the private modules that your teammates' projects need.")
     if sharing.difference.is_strict:
@@ -272,12 +274,10 @@ def _ask_about_private_modules(plan: Plan) -> Plan:
             "`go` then requests private modules through GOPROXY, so a command that overrides GOPROXY sends their "
             "paths to that proxy."
         )
-    _print_lines(sharing.query_limits())
     if further := [step for step in sharing.go_steps() if step not in plan.go_steps()]:
         echo("Sharing them will also:")
-        _print_steps(further)
-    sys.stdout.flush()
-    shares = confirm(f"Share private modules with team {team.name}?", default=is_shared)
+        print_rows(("-", step) for step in further)
+    shares = confirm(f"Share private modules with team {team.name}?", default=bool(team.patterns))
     return sharing if shares else with_answer(plan, shares=False)
 
 
@@ -290,27 +290,13 @@ def _ask_about_build_cache(plan: Plan) -> Plan:
         "\nTeammates can also share compiled packages, which speeds up cold builds and adds -trimpath to GOFLAGS. "
         "No checksum covers them, so a teammate could run code as you."
     )
-    sys.stdout.flush()
     return replace(plan, enables_build_cache=confirm("Share compiled packages?"))
 
 
-@contextmanager
-def _all_or_nothing(data: Path) -> Iterator[Rollback]:
-    """Undo the block's changes if it fails or is interrupted, and tell the user whether that worked."""
-    rollback = Rollback()
-    was_running = is_locked(data)
-    if not data.exists():
-        rollback.add(f"delete {data}", partial(_delete_data, data))
-    try:
-        with rollback:
-            yield rollback
-    except BaseException:
-        with suppress(OSError):  # The terminal may be gone.
-            if not rollback.failures:
-                echo_err("Setup did not finish, so its changes were undone.")
-            if was_running and not is_locked(data):  # The user had started that node, so its flags are unknown.
-                warn(f"the node that was running before has been stopped{HINT}{start_hint(data)}")
-        raise
+def _warn_if_stopped(data: Path) -> None:
+    """Report a node that a rollback cannot start again, because the user had started it with unknown flags."""
+    if not is_locked(data):
+        warn(f"the node that was running before has been stopped{HINT}{start_hint(data)}")
 
 
 def _delete_data(data: Path) -> None:
@@ -330,32 +316,24 @@ def _change_swarms(plan: Plan, rollback: Rollback) -> list[str]:
         rollback.keep_file(data / joined_swarms.FILE_NAME)
     if team is not None and team.wanted != team.current:
         name = team.wanted.name
-        before = team.joined and replace(team.joined, secret=team.wanted.secret)
-        rollback.add(f"undo the changes to team {name}", partial(_set_team, data, name, before))
-        notes += _set_team(data, name, team.wanted)
+        before = replace(team.joined, secret=team.wanted.secret).to_json() if team.joined else None
+        rollback.add(f"undo the changes to team {name}", partial(_set_swarm, data, name, before))
+        notes += _set_swarm(data, name, team.wanted.to_json())
     if plan.public is not None:
         if plan.public or not has_custom_sumdb(config):  # Otherwise the node could never be in the public swarm.
-            undo = partial(_set_public, data, is_member=not plan.public)
+            undo = partial(_set_swarm, data, PUBLIC, None if plan.public else {"name": PUBLIC})
             rollback.add("undo the change to the public swarm", undo)
-        _set_public(data, is_member=plan.public)
+        _set_swarm(data, PUBLIC, {"name": PUBLIC} if plan.public else None)
     return [f"warning: {note}" for note in notes]
 
 
-def _set_team(data: Path, name: str, team: PrivateSwarm | None) -> list[str]:
-    """Join or update a team, or leave it if `team` is None. Return notes on patterns that it does not share."""
+def _set_swarm(data: Path, name: str, swarm: Mapping[str, object] | None) -> list[str]:
+    """Join or update a swarm, or leave it if `swarm` is None. Return notes on patterns that it does not share."""
     with connect_to_node(data) as node:
-        if team is None:
+        if swarm is None:
             node.delete(f"swarms/{name}")
             return []
-        return node.post("swarms", team.to_json()).get("notes", [])
-
-
-def _set_public(data: Path, *, is_member: bool) -> None:
-    with connect_to_node(data) as node:
-        if is_member:
-            node.post("swarms", {"name": PUBLIC})
-        else:
-            node.delete(f"swarms/{PUBLIC}")
+        return node.post("swarms", swarm).get("notes", [])
 
 
 def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> PrivateSwarm:
@@ -369,20 +347,18 @@ def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> P
     if response["problem"] is not None or saved is None:
         cause, advice, _ = printable_problem(response["problem"] or "the node did not join it")
         raise UserError(f"cannot connect to team {name}: {cause}", hint=advice or f"run `{suggest('doctor')}`")
-    report = _wait_for_teammates(node, name, 0 if request.invite is None else TEAMMATE_TIMEOUT)
-    if "membership" in report:
-        if request.invite is not None:
-            require_valid_ticket(name, report["membership"])
-    elif team.wanted.team_id:
-        raise UserError(
-            f"the running node is too old for team {name}",
-            hint=restart_hint(data_directory_from_flags(request.flags)),
-        )
-    elif (problem := _rejection(report)) is not None and team.current is None:
-        raise UserError(
-            f"cannot join team {name}: {problem}{HINT}ask a teammate for a new invite, which "
-            f"`p2pmods swarm invite {name}` prints"
-        )
+    data = data_directory_from_flags(request.flags)
+    report = wait_for_teammates(data, name, 0 if request.invite is None else JOIN_TIMEOUT)
+    if report is None or report["address"] is None:
+        raise UserError(f"the node is not connected to team {name}{HINT}read the log with `{suggest('logs')}`")
+    if team.wanted.team_id and "membership" not in report:
+        raise UserError(f"the running node is too old for team {name}", hint=restart_hint(data))
+    if request.invite is not None and (team.wanted.team_id or team.current is None):
+        require_valid_invite(report)
+    for entry in () if report["members"] or team.current or team.wanted.team_id else report.get("unreached", []):
+        if entry.get("code") == Code.OTHER_SECRET:
+            cause = f"the node at {printable(entry['address'])} rejected the invite"
+            raise invalid_invite(name, f"{cause}, probably because the team's secret was rotated")
     return PrivateSwarm.from_json(saved)
 
 
@@ -396,51 +372,7 @@ def _found_team(node: RunningNode, plan: Plan) -> IssuedInvite | None:
     return issued
 
 
-def _rejection(team: SwarmReport) -> str | None:
-    """Return why the invite is no longer valid, or None if nothing suggests that."""
-    if team.get("is_secret_stale"):  # Revoked machines may still be connected.
-        return "the invite is outdated, because the team's secret was rotated"
-    for entry in () if team["members"] else team.get("unreached", []):
-        if entry.get("code") == Code.OTHER_SECRET:
-            address = printable(entry["address"])
-            return f"the node at {address} rejected the invite, probably because the team's secret was rotated"
-    return None
-
-
-def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmReport:
-    """Return the team's report once teammates have stopped arriving, or after `timeout`. Raises UserError."""
-    latest = deadline = time.monotonic() + timeout
-    members = 0
-    while True:
-        report = next((entry for entry in node.get("swarms")["swarms"] if entry["name"] == name), None)
-        if report is None or report["address"] is None:
-            raise UserError(f"the node is not connected to team {name}{HINT}read the log with `{suggest('logs')}`")
-        if report["members"] > members:
-            members = report["members"]
-            deadline = min(latest, time.monotonic() + SETTLE_DELAY)
-        is_refused = "membership" in report and report["membership"]["state"] == "refused"
-        if time.monotonic() >= deadline or report.get("is_secret_stale") or is_refused:
-            return report
-        time.sleep(POLL_INTERVAL)
-
-
-def _check_node(config: Config) -> RunningNode:
-    """Return the node if it answers at the first address in `go env GOPROXY`. Raises UserError otherwise."""
-    node = find_node(config.data)
-    url = node_url(config)
-    if node is None:
-        raise UserError(f"the node stopped unexpectedly{HINT}run `{suggest('logs')}` to see why")
-    if urlsplit(node.api).port != config.listen.port:
-        raise UserError(
-            f"the node is running at {node.api}, but its settings say {url}"
-            f"{HINT}stop it with `{suggest('stop')}`, then run this command again"
-        )
-    if not go_report(config.data, editor.read_state(config.data, os.environ).goproxy, node.api)["uses_node"]:
-        raise UserError(f"`go env GOPROXY` does not start with {url}{HINT}run `{suggest('doctor')}`")
-    return node
-
-
-def _pending_text(plan: Plan, outcome: Outcome, swarms: list[SwarmReport]) -> str | None:
+def _pending_text(outcome: Outcome, team: SwarmReport | None) -> str | None:
     """Return why the machine is not ready although it is set up, or None if it is ready."""
     if outcome.reach.is_lan_blocked:
         return (
@@ -449,13 +381,9 @@ def _pending_text(plan: Plan, outcome: Outcome, swarms: list[SwarmReport]) -> st
         )
     if outcome.reach.gaps:
         return "p2pmods is set up, but the node cannot reach its upstream."
-    if plan.team is None or plan.request.invite is None:
+    if team is None or (team["membership"]["state"] != "pending" if "membership" in team else team["members"]):
         return None
-    name = plan.team.wanted.name
-    team = next(swarm for swarm in swarms if swarm["name"] == name)
-    is_reached = team["membership"]["state"] != "pending" if "membership" in team else team["members"]
-    if is_reached:
-        return None
+    name = team["name"]
     invite = "team invite" if "membership" in team else f"swarm invite {name}"
     return (
         f"p2pmods is set up, but it has not reached team {name} yet, so it gets nothing from teammates."
@@ -490,21 +418,14 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
 def _teammates_text(swarm: SwarmReport) -> str:
     if swarm.get("is_secret_stale"):
         return "but this node did not get its new secret (ask a teammate for a new invite)"
-    if not swarm["members"]:
-        is_pending = "membership" in swarm and swarm["membership"]["state"] == "pending"
-        return "not joined yet, because no teammate has answered" if is_pending else "no teammate is online yet"
-    names = sorted(printable(name) for node in swarm.get("nodes", []) if (name := node["name"]))
-    listed = f" ({', '.join(names[:MAX_NAMED])}{', …' * (len(names) > MAX_NAMED)})" if names else ""
-    return f"{plural(swarm['members'], 'teammate')} online{listed}"
+    is_pending = not swarm["members"] and "membership" in swarm and swarm["membership"]["state"] == "pending"
+    return "not joined yet, because no teammate has answered" if is_pending else teammates_text(swarm)
 
 
-def _hints(plan: Plan, swarms: list[SwarmReport]) -> Iterator[str]:
-    if plan.team is not None and plan.request.invite is not None:
-        name = plan.team.wanted.name
-        report = next(swarm for swarm in swarms if swarm["name"] == name)
-        if "membership" in report:
-            yield from (item.hint for item in membership_problems(name, report["membership"]))
-        elif not report["members"]:
-            yield f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`"
+def _hints(plan: Plan, joined: SwarmReport | None) -> Iterator[str]:
+    if joined is not None and "membership" in joined:
+        yield from (item.hint for item in membership_problems(joined["name"], joined["membership"]))
+    elif joined is not None and not joined["members"]:
+        yield f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`"
     if plan.difference.is_strict and plan.patterns and not plan.go.is_empty:
         yield "if you override GOPROXY for a command, set GONOPROXY too, or `go` sends private paths to that proxy"

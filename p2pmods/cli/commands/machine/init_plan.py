@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
 from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.cli.commands.teams.build_cache import has_trimpath
 from p2pmods.cli.commands.teams.team_plan import OutdatedInvite, team_to_create, team_to_join
 from p2pmods.cli.go.goproxy import require_effect
+from p2pmods.cli.installer.build_cache import has_trimpath
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference, plan_go
 from p2pmods.cli.installer.service import plan_service

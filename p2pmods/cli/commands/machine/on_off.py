@@ -9,7 +9,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.machine.setup import setup_warnings
-from p2pmods.cli.commands.teams.team_plan import init_hint
+from p2pmods.cli.commands.teams.team_plan import setup_advice
 from p2pmods.cli.go.editor import read_state
 from p2pmods.cli.go.goprivate import override_warnings
 from p2pmods.cli.go.goproxy import overriding_variable, redacted_value, require_effect
@@ -18,7 +18,7 @@ from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, p
 from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.cli.options import data_option
 from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.terminal.output import echo, print_messages, table, warn
+from p2pmods.cli.terminal.output import echo, print_messages, print_rows, warn
 from p2pmods.config.off_record import is_off
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.node.control.verdict import go_report
@@ -50,8 +50,7 @@ def off(data: Path | None) -> None:
     outcome = apply(Difference(machine, Goal.OFF, change))
     rows = _go_rows(machine, change) if change else []
     echo(f"p2pmods is {'already ' * was_off}off. Your cache and your team are kept.")
-    for line in table([("Node", "stopped; it does not start at login"), *rows], indent="  "):
-        echo(line)
+    print_rows([("Node", "stopped; it does not start at login"), *rows])
     print_messages(outcome.messages)
     echo(f"hint: turn it on again with `{suggest('on')}`")
 
@@ -90,13 +89,12 @@ def on(data: Path | None) -> None:
     repairs = [] if was_off else done.repairs()
     rows = [("Node", f"running at {outcome.node.api}"), *(("Repair", text) for text in repairs)]
     if done.go is None or not (done.go.record or done.go.proxy_edit):
-        notes = ["hint: " + init_hint(directory, f"run `{suggest('init')}` to make `go` use the node")]
+        notes = ["hint: " + setup_advice(directory, "make `go` use the node")]
     elif variable := overriding_variable(done.go, done.machine.config):
         notes = [f"warning: this shell's GOPROXY={variable} overrides Go's settings\nhint: unset it"]
     else:
         rows.append(("Go", "uses the node"))
         notes = list(setup_warnings(done))
     echo("p2pmods is on, and its setup was repaired." if repairs else f"p2pmods is {'already ' * (not was_off)}on.")
-    for line in table(rows, indent="  "):
-        echo(line)
+    print_rows(rows)
     print_messages([*outcome.messages, *notes])

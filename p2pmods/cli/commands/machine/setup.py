@@ -6,7 +6,6 @@ import contextlib
 import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 import click
 
@@ -14,9 +13,7 @@ from p2pmods.base.errors import UsageError, UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
 from p2pmods.cli.go.editor import Stage, read_state
 from p2pmods.cli.go.goprivate import (
@@ -28,7 +25,6 @@ from p2pmods.cli.go.goprivate import (
 )
 from p2pmods.cli.go.goproxy import (
     manual_undo_command,
-    node_url,
     overriding_variable,
     private_lists_to_restore,
     redacted_command,
@@ -46,14 +42,14 @@ from p2pmods.cli.options import Flags, json_option, with_settings
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.service.lingering import planned_step
 from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.terminal.output import echo, echo_json, print_messages, table
-from p2pmods.config.setup_record import FILE_NAME, read_setup_record
+from p2pmods.cli.terminal.output import echo, echo_json, print_messages, print_rows
+from p2pmods.config.setup_record import FILE_NAME, SetupRecord, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
     from pathlib import Path
 
     from p2pmods.base.reports.cli_json_output import SetupReport
@@ -67,7 +63,7 @@ if TYPE_CHECKING:
 @with_settings
 def setup(flags: Flags, *, strict: bool, is_undo: bool, is_preview: bool, as_json: bool) -> None:
     """Puts the node first in GOPROXY with `go env -w`, so that you no longer need `p2pmods run`. If the node is not
-    running, `go` falls back to your previous proxy. This is one step of `p2pmods init`, and `p2pmods off` undoes it.
+    running, `go` falls back to your previous proxy. This is one step of `p2pmods join`, and `p2pmods off` undoes it.
 
     Examples:
       p2pmods setup
@@ -104,9 +100,9 @@ def _use_node(flags: Mapping[str, object], goal: Goal) -> None:
         echo("The `go` command is already set up to use p2pmods.")
         rows = [("GOPROXY", new)]
     manual = manual_undo_command(change, config)
-    _print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
+    print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
     echo()
-    print_messages([*sharing_lines(config), *node_lines(config), *describe_private_edits(change)])
+    print_messages([*sharing_lines(config), *node_lines(config, change.record), *describe_private_edits(change)])
     print_messages(setup_warnings(outcome.done))
 
 
@@ -118,7 +114,7 @@ def setup_warnings(done: Difference) -> Iterator[str]:
         if done.is_strict and done.machine.node_lacks("commands"):
             bypass = (
                 "the running node is too old to serve private modules to the `go` command\n"
-                f"hint: restart the node, then run `{suggest('init')}`"
+                f"hint: restart the node, then run `{suggest('team setup')}`"
             )
         yield f"warning: {bypass}"
     if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
@@ -139,35 +135,20 @@ def explain_stopped_node(data: Path) -> bool:
     return False
 
 
-def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
-    for line in table(rows, indent="  "):
-        echo(line)
-
-
-def node_lines(config: Config) -> list[str]:
+def node_lines(config: Config, record: SetupRecord) -> list[str]:
     """Explain why `go` would not find the node at the address in GOPROXY. The list is empty if it would."""
+    from p2pmods.cli.commands.health.doctor import check_port, check_set_up_node  # This is slow to load.
+
     try:
         node = find_node(config.data)
     except UserError as error:
         return [f"warning: {error}"]
-    address = urlsplit(node_url(config))
-    if node is not None:
-        elsewhere = (
-            f"The node is running at {node.api}, not at the address in GOPROXY.\nhint: {restart_hint(config.data)}"
-        )
-        return [] if urlsplit(node.api).port == address.port else [elsewhere]
-    if held_address(config.data) is not None:  # The next request starts the node.
-        return []
-    assert address.hostname is not None
-    assert address.port is not None
-    holder = find_listener(address.hostname, address.port)
-    if holder is None:
-        problem = ""
-        advice = start_hint(config.data)
-    else:
-        problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
-        advice = f"stop that program, or choose a free port with `{suggest('config set listen 127.0.0.1:PORT')}`"
-    return [f"p2pmods is not running{problem}.\nhint: {advice}"]
+    on_demand = node is None and held_address(config.data) is not None
+    findings = [
+        check_set_up_node(config, record, node, on_demand=on_demand),
+        check_port(config, node, on_demand=on_demand),
+    ]
+    return [str(Problem(f"warning: {finding.text}", finding.advice)) for finding in findings if finding.remedy]
 
 
 def sharing_lines(config: Config) -> list[str]:
@@ -200,7 +181,7 @@ def undo(flags: Mapping[str, object], goal: Goal = Goal.UNDONE) -> None:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
     outcome = apply(Difference(machine, goal, change))
     print_messages(outcome.messages)
-    _print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
+    print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
     print_messages(describe_private_edits(change))
     if machine.go.damage is not None:
         echo(f"warning: {FILE_NAME} was damaged, so your GOPROXY from before the setup is unknown")
@@ -254,7 +235,7 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     edits = [replace(edit, value=written) if edit.stage is Stage.PROXY else edit for edit in change.edits]
     commands = [redacted_command(edit, config) for edit in edits] or ["none (already set up)"]
     echo("This is a preview. Nothing was changed.")
-    _print_rows(
+    print_rows(
         [
             ("Current GOPROXY", redacted_value(state.goproxy, config)),
             *(("Command", command) for command in commands),
@@ -262,7 +243,7 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
         ]
     )
     if (service := settings_for(config.data)) is not None and (step := planned_step(service, strict=strict)):
-        _print_rows([("Service", step)])
+        print_rows([("Service", step)])
     if (variable := overriding_variable(change, config)) is not None:
         echo(f"warning: setup would fail, because the environment variable GOPROXY={variable} overrides `go env -w`")
         echo("hint: unset it (check your shell's startup files)")

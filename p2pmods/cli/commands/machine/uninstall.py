@@ -11,20 +11,20 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import P2pmodsError, UsageError, UserError, describe_error, printable
+from p2pmods.base.errors import P2pmodsError, describe_error, printable
 from p2pmods.base.problems import Problem
-from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.suggested_commands import command_line
 from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.machine import setup as setup_command
-from p2pmods.cli.commands.teams import build_cache, team_leave
+from p2pmods.cli.commands.teams import team_leave
+from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.plan import is_in_go_settings
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.service import lifecycle, lingering
-from p2pmods.cli.service.lifecycle import stop_for_good
 from p2pmods.cli.service.settings import saved_settings
-from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, first_few, plural, print_rows, require_yes, size
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.store.datadir.inventory import Inventory
 
-MAX_NAMED: Final = 5  # Maximum number of published modules named in the warning.
 SHELL_STARTUP_FILES: Final = (
     ".profile",
     ".bashrc",
@@ -78,26 +77,18 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     used = [directory for directory in directories if directory.is_dir() and significant_names(directory)]
     foreign = {directory: reason for directory in used if (reason := reason_not_to_delete(directory)) is not None}
     owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
-    # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
-    go_parts = _go_setting_parts(directories)
-    cache_parts = _build_cache_parts(directories)
     teams = {directory: team_leave.teams_to_leave(directory) for directory in used}
-    parts = [*go_parts, *_team_parts(teams), *_running_parts(used), *cache_parts, *_file_parts(owned)]
+    # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
+    parts = [*_go_setting_parts(directories), *_team_parts(teams), *_running_parts(used), *_file_parts(used, owned)]
     if parts:
         echo("This will remove or undo:")
-        for line in [
-            *table([(part.name, part.text) for part in parts], indent="  "),
-            *map(FailureLine, _data_loss_warnings(owned)),
-            *(line for item in teams.items() for line in team_leave.last_administrator_warnings(*item)),
-        ]:
-            echo(line)
-        if not skip_confirmation and not sys.stdin.isatty():
-            raise UsageError(
-                "nothing was removed: cannot ask for confirmation without a terminal\n"
-                f"hint: run `{suggest('uninstall --yes')}`"
-            )
-        if not skip_confirmation and not confirm("Continue?"):
-            raise UserError("canceled: nothing was removed")
+        print_rows([(part.name, part.text) for part in parts])
+        for line in _data_loss_warnings(owned):
+            echo(FailureLine(line))
+        for directory, own in teams.items():
+            for line in team_leave.last_administrator_warnings(directory, own):
+                echo(line)
+        require_yes(skip=skip_confirmation)
     remaining = [part for part in parts if not _try_remove(part)]
     if parts and not remaining:
         echo("Everything listed above was removed or undone.")
@@ -135,7 +126,9 @@ def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
         if is_locked(directory):
             text = f"running on {_printable_path(directory)}"
-            yield _Part("Node", text, partial(stop_for_good, directory), "terminate its process", "stop the node")
+            yield _Part(
+                "Node", text, partial(lifecycle.stop_for_good, directory), "terminate its process", "stop the node"
+            )
 
 
 def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
@@ -148,14 +141,11 @@ def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
             yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
 
 
-def _build_cache_parts(directories: Iterable[Path]) -> Iterator[_Part]:
+def _file_parts(directories: Iterable[Path], data: Mapping[Path, Inventory]) -> Iterator[_Part]:
     for directory in directories:
         if is_on(directory):
             text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
             yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
-
-
-def _file_parts(data: Mapping[Path, Inventory]) -> Iterator[_Part]:
     for directory, found in data.items():
         usage = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
         # If the setup record still exists, the Go settings were not restored, and it has their old values.
@@ -172,9 +162,7 @@ def _data_loss_warnings(data: Mapping[Path, Inventory]) -> Iterator[str]:
     """Yield a warning for each kind of data that may exist nowhere else."""
     for directory, found in data.items():
         if found.published:
-            more = f" and {len(found.published) - MAX_NAMED} more" * (len(found.published) > MAX_NAMED)
-            names = ", ".join(found.published[:MAX_NAMED])
-            yield f"warning: modules published on this machine may exist nowhere else: {names}{more}"
+            yield f"warning: modules published on this machine may exist nowhere else: {first_few(found.published)}"
         if found.evidence:
             yield f"warning: the only copy of the evidence for alarms is in {_printable_path(directory / 'evidence')}"
 

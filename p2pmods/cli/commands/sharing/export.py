@@ -26,7 +26,7 @@ from p2pmods.cli.modules.export_index import write_index
 from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
-from p2pmods.cli.terminal.output import echo, size, warn, with_retry_hint
+from p2pmods.cli.terminal.output import echo, first_few, size, warn, with_retry_hint
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.go.gocmd import guest_line
 from p2pmods.go.gomod.info import parse_info
@@ -157,9 +157,8 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
         echo(f"Unchanged since the last export: {join_with_and(unchanged)}.")
     echo(f"See {INSTRUCTIONS_FILE} in that directory for how to build from it.")
     if private:
-        more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
-        names = ", ".join(map(str, private[:MAX_SHOWN]))
-        warn(f"anyone with access to the directory can read these private modules: {names}{more}")
+        names = first_few([str(module) for module in private], MAX_SHOWN)
+        warn(f"anyone with access to the directory can read these private modules: {names}")
     print_failures(failed, report["missing"], action="export", is_offline=result.is_offline)
     return EXIT_FAILURE if failed else 0
 

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from p2pmods.base.errors import UserError, describe_error, printable
+from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory
-from p2pmods.cli.go.trimpath import add_trimpath, plan_trimpath, remove_trimpath
+from p2pmods.cli.installer.build_cache import has_trimpath, turn_on, undo
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
-from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
-from p2pmods.config.build_cache_switch import FILE_NAME, disable, enable, goflags_edit, is_on, wrote_trimpath
-from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.config.build_cache_switch import is_on
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator
+    from pathlib import Path
 
     from p2pmods.base.reports.build_cache import BuildCacheStatus, PackageCounts
     from p2pmods.base.reports.status import StatusReport
@@ -80,8 +78,7 @@ def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = Fa
     if not has_trimpath(os.environ):
         echo(f"{TRIMPATH_NOTICE}\n")
         wants_trimpath = may_ask and confirm("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
-    with Rollback() as rollback:
-        turn_on(directory, rollback, trimpath=wants_trimpath)
+    turn_on(directory, trimpath=wants_trimpath)
     is_trimmed = has_trimpath(os.environ)
     echo(_enabled_text(trimpath=is_trimmed))
     if is_trimmed:
@@ -163,7 +160,7 @@ def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str
     if node["api"] is not None and not node["go"]["uses_node"]:
         yield (
             f"`go` does not use the node, so only builds under `{suggest('run')}` share packages\n"
-            f"hint: run `{suggest('init')}` to include all builds"
+            f"hint: run `{suggest('team setup')}` to include all builds"
         )
 
 
@@ -195,44 +192,3 @@ def _trimpath_hint(*, is_overridden: bool) -> str:
     if is_overridden:
         return "hint: to share dependencies too, add -trimpath to the GOFLAGS variable in your shell"
     return f"hint: to share dependencies too, run `{suggest('build-cache on --trimpath')}`"
-
-
-def turn_on(data: Path, rollback: Rollback, *, trimpath: bool) -> None:
-    """Enable sharing without printing or asking, and add -trimpath to Go's env file if requested and missing.
-
-    Raises UserError.
-    """
-    edit = plan_trimpath(os.environ) if trimpath and not has_trimpath({**os.environ, "GOFLAGS": ""}) else None
-    if is_on(data) and edit is None:
-        return
-    try:
-        if edit is None:
-            rollback.keep_file(data / FILE_NAME)
-        else:
-            rollback.keep_go_file(Path(edit.file), records=[data / FILE_NAME])
-        enable(data, trimpath=edit is not None, edit=edit)  # First, so that `off` can undo the edit after a crash.
-    except OSError as error:
-        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
-    if edit is not None:
-        add_trimpath(edit, os.environ)
-
-
-def undo(data: Path) -> str:
-    """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
-    from p2pmods.builds.buildcache.index import BuildCacheIndex
-    from p2pmods.builds.projects.build_processes import caches_in_use
-
-    if added_trimpath := wrote_trimpath(data):
-        remove_trimpath(goflags_edit(data), os.environ)
-    try:
-        disable(data)
-    except OSError as error:
-        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
-    evicted = BuildCacheIndex(data).evict(0, caches_in_use).evicted
-    removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
-    return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
-
-
-def has_trimpath(environ: Mapping[str, str]) -> bool:
-    """Return whether `go` builds with -trimpath in this environment, so that dependencies are shared too."""
-    return GoCommand(Path(), (), environ).is_set("trimpath")

@@ -29,7 +29,7 @@ from p2pmods.cli.go.goproxy import redacted_command
 from p2pmods.cli.installer.apply import apply
 from p2pmods.cli.installer.plan import Difference, observe, plan_go
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
+from p2pmods.cli.options import data_option, json_option, patterns_option, print_group_help, with_default
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, require_yes, table
 from p2pmods.config.broken_files import is_tolerated, read_or_tolerate
@@ -59,6 +59,7 @@ if TYPE_CHECKING:
 
 MAX_OFFLINE_SHOWN: Final = 30
 JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
+SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.
 
 
 def group() -> None:
@@ -73,13 +74,9 @@ def group() -> None:
 
 
 @click.argument("name", metavar="NAME")
-@click.option(
-    "--private",
-    metavar="LIST",
-    help=with_default("Share the private modules that match these patterns; '' shares none.", "your GOPRIVATE"),
-)
+@patterns_option
 @data_option
-def create(name: str, data: Path | None, private: str | None) -> None:
+def create(name: str, data: Path | None, patterns: str | None) -> None:
     """The last line of the output is the command that teammates run to join. Anyone who has it can join, so keep it
     secret. If this node is already in the team NAME, its invite is printed again.
 
@@ -89,7 +86,7 @@ def create(name: str, data: Path | None, private: str | None) -> None:
     """
     directory = data_directory(data)
     existing = read_joined_swarms(directory)
-    swarm, notes = team_to_create(directory, name, private)
+    swarm, notes = team_to_create(directory, name, patterns)
     joined = _join(directory, swarm)
     if name not in existing:
         echo(f"Created team {name}.")
@@ -97,7 +94,7 @@ def create(name: str, data: Path | None, private: str | None) -> None:
         echo(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
     print_messages(filter(None, [joined.problem]))
     _print_shared_patterns(directory, swarm, [*notes, *joined.notes])
-    if private is not None:
+    if patterns is not None:
         _update_go_settings(directory)
     if swarm.team_id:
         invite(name, data)
@@ -254,7 +251,9 @@ def join(words: Sequence[str], data: Path | None) -> None:
     old = read_joined_swarms(directory).get(swarm.name)
     joined = _join(directory, swarm)
     try:
-        report = _wait_for_members(directory, swarm.name, 0 if joined.problem else JOIN_TIMEOUT)
+        report = wait_for_teammates(directory, swarm.name, 0 if joined.problem else JOIN_TIMEOUT)
+        if report is not None:
+            require_valid_invite(report)
     except UserError:
         if old is None:
             with connect_to_node(directory) as node:
@@ -319,7 +318,7 @@ def _update_go_settings(directory: Path) -> None:
     """Make Go's settings follow the node's teams. A failure is only a warning, because the teams have changed."""
     teams = team_paths(directory)
     if is_tolerated("config.toml", "service.json"):  # The `swarm` setting there may have a team with private paths.
-        echo(f"Go's settings are unchanged.\nhint: repair the file, then run `{suggest('init')}`")
+        echo(f"Go's settings are unchanged.\nhint: repair the file, then run `{suggest('team setup')}`")
         return
     private = teams.private_patterns()
     if not (private or any(read_added(directory).values()) or strict_token(directory)) or not find_go(os.environ):
@@ -375,22 +374,33 @@ def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
     )
 
 
-def _wait_for_members(directory: Path, name: str, timeout: float) -> SwarmReport | None:
-    """Wait for a teammate to connect, and return the team's report. Raises UserError if the invite is not valid."""
-    deadline = time.monotonic() + timeout
-    while True:
-        report = next((entry for entry in _swarm_reports(directory) if entry["name"] == name), None)
-        is_over = time.monotonic() >= deadline or bool(report and report["members"])
-        if report and report.get("is_secret_stale"):
-            raise UserError(
-                f"cannot join team {name}: the invite has expired because the team's secret was rotated\n"
-                f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {name}` prints"
-            )
-        if report and "membership" in report and (is_over or report["membership"]["state"] == "refused"):
-            require_valid_ticket(name, report["membership"])
-        if is_over:
-            return report
+def wait_for_teammates(directory: Path, name: str, timeout: float) -> SwarmReport | None:
+    """Return the team's report once teammates have stopped arriving or have refused this node, or after `timeout`."""
+    latest = deadline = time.monotonic() + timeout
+    members = 0
+    while report := next((entry for entry in _swarm_reports(directory) if entry["name"] == name), None):
+        if report["members"] > members:
+            members = report["members"]
+            deadline = min(latest, time.monotonic() + SETTLE_DELAY)
+        is_refused = "membership" in report and report["membership"]["state"] == "refused"
+        if time.monotonic() >= deadline or report.get("is_secret_stale") or is_refused:
+            break
         time.sleep(0.1)
+    return report
+
+
+def require_valid_invite(team: SwarmReport) -> None:
+    """Raise UserError if the teammates have shown that the invite is no longer valid."""
+    name = team["name"]
+    if "membership" in team:
+        require_valid_ticket(name, team["membership"])
+    elif team.get("is_secret_stale"):  # Revoked machines may still be connected.
+        raise invalid_invite(name, "the invite has expired because the team's secret was rotated")
+
+
+def invalid_invite(name: str, cause: str) -> UserError:
+    advice = f"ask a teammate for a new invite, which `p2pmods swarm invite {name}` prints"
+    return UserError(f"cannot join team {name}: {cause}", hint=advice)
 
 
 def _swarm_reports(directory: Path) -> list[SwarmReport]:

@@ -24,7 +24,7 @@ from p2pmods.config.joined_swarms import (
     parse_invite,
 )
 from p2pmods.config.settings import BY_KEY
-from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import collect, is_usable, parse_raw_value
 from p2pmods.config.team_document import read_document
 from p2pmods.config.team_paths import SharedPaths
@@ -66,15 +66,16 @@ def current_teams(data: Path) -> dict[str, PrivateSwarm]:
     return Memberships.read(data, setting).teams
 
 
-def init_hint(data: Path, advice: str) -> str:
-    """Return `advice`, which recommends `init`, if the node on `data` is set up or is in a team.
+def is_set_up_or_in_team(data: Path) -> bool:
+    """Return whether the user has already chosen with whom the node on `data` shares."""
+    with suppress(UserError):  # A damaged list of teams does not show that.
+        return (data / SETUP_RECORD_FILE).exists() or bool(current_teams(data))
+    return False
 
-    On any other machine, `init` would share with the whole network, so this returns the advice on teams instead.
-    """
-    with suppress(UserError):  # A damaged file does not show that the machine is set up.
-        if read_setup_record(data) is not None or current_teams(data):
-            return advice
-    return setup_hint()
+
+def setup_advice(data: Path, purpose: str) -> str:
+    """Return which command sets up the node on `data`. `purpose` completes "to …"."""
+    return f"run `{suggest('team setup')}` to {purpose}" if is_set_up_or_in_team(data) else setup_hint()
 
 
 def choose_team(data: Path, name: str | None) -> PrivateSwarm:

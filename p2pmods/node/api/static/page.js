@@ -150,7 +150,7 @@ function drawVerdict({ ok, text, attention }) {
 function verdict() {
   const { ok, text, attention } = status.verdict;
   if (status.go.uses_node || status.go.set_up || status.https || status.serves_remote) return status.verdict;
-  const commands = status.go.off ? ["on"] : teams().length ? ["init"] : ["team create NAME", "join INVITE"];
+  const commands = status.go.off ? ["on"] : teams().length ? ["team setup"] : ["team create NAME", "join INVITE"];
   const setup = commands.map((name) => `\`${hint(name)}\``).join(" or ");
   const advice = {
     text: "GOPROXY in Go's env file does not begin with this node",

@@ -200,9 +200,9 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
 
     assert not remedy(config, written, node)
     assert not remedy(config, "http://127.0.0.1:3070|https://proxy.example", node), "`status` accepts it too."
-    assert re.search("`p2pmods start`.*`p2pmods init`", remedy(config, written, None))
+    assert re.search("`p2pmods start`.*`p2pmods team setup`", remedy(config, written, None))
     assert "`p2pmods stop`" in remedy(config, written, other_node)
-    assert remedy(make_config(home, listen="127.0.0.1:4000"), written, other_node) == "p2pmods init"
+    assert remedy(make_config(home, listen="127.0.0.1:4000"), written, other_node) == "p2pmods team setup"
     assert remedy(config, "direct", node) == "p2pmods on"
 
 
@@ -216,7 +216,7 @@ def test_private_modules_that_go_cannot_get_from_the_team_are_reported(
     assert check() == []
     write_joined_swarms(home, [PrivateSwarm("office", bytes(32), (), Patterns("corp.example"))])
     monkeypatch.setenv("GOPRIVATE", "corp.example")
-    assert "p2pmods init" in (check()[0].remedy or "")
+    assert "p2pmods team setup" in (check()[0].remedy or "")
     monkeypatch.setenv("GONOPROXY", "p2pmods")
     assert check()[0].severity is Severity.PASSED
     assert check(uses_node=False)[0].remedy is not None

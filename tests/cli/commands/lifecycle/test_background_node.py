@@ -16,7 +16,7 @@ from p2pmods.cli.installer.service import plan_service, start_service
 from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.lifecycle import remove_service
-from p2pmods.cli.service.managers import manager_of, service_manager
+from p2pmods.cli.service.managers import service_manager
 from p2pmods.cli.service.settings import saved_settings, settings_file
 from p2pmods.config.joined_swarms import PrivateSwarm
 from tests.cli.runner import is_one_error, p2pmods_in_process
@@ -41,9 +41,7 @@ def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 def start(flags: dict[str, object]) -> SimpleNamespace:
     plan = plan_service(flags)
     with Rollback() as rollback:
-        return SimpleNamespace(
-            node=start_service(plan, rollback), undo=rollback.run, hints=manager_of(plan.settings).advice()
-        )
+        return SimpleNamespace(node=start_service(plan, rollback), undo=rollback.run)
 
 
 def cache_limit() -> int:
@@ -52,7 +50,6 @@ def cache_limit() -> int:
 
 def test_the_background_node_can_be_stopped_restarted_and_removed(data: Path) -> None:
     started = start({**FLAGS, "disk_limit": "5GB"})
-    assert "p2pmods start" in started.hints[0]
     again = start({})
     again.undo()
     assert again.node == started.node == find_node(data), "a second run changes nothing, and neither does its undo"
@@ -119,4 +116,4 @@ def test_before_set_up_only_a_member_of_a_team_is_told_to_run_init(data: Path, h
     for line in ("logs", "service start", "service status", "start", "on"):
         done = p2pmods_in_process(*line.split())
         text = done.out + done.err
-        assert ("p2pmods init`" in text, "p2pmods join INVITE`" in text) == (has_team, not has_team), line
+        assert ("p2pmods team setup`" in text, "p2pmods join INVITE`" in text) == (has_team, not has_team), line

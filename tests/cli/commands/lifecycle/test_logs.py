@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.commands.lifecycle.logs import new_lines
-from p2pmods.cli.service.log_file import LOG_FILE, MAX_LOG_SIZE, open_log
+from p2pmods.cli.service.log_file import LOG_FILE, MAX_LOG_SIZE, BoundedLog
 from p2pmods.cli.service.settings import ServiceSettings, write_settings
 from tests.cli.runner import p2pmods_in_process
 
@@ -40,7 +40,7 @@ def test_a_damaged_log_cannot_control_the_terminal(tmp_path: Path) -> None:
 def test_following_survives_the_shortening_of_the_log(tmp_path: Path) -> None:
     log, count = tmp_path / LOG_FILE, 3 * MAX_LOG_SIZE // 1000
     follower, seen = new_lines(log, b""), []
-    with open_log(log) as file:
+    with BoundedLog(log) as file:
         for number in range(count):
             file.write(f"{number:999}")
             if number % 100 == 0:  # In the middle of a line.

@@ -174,7 +174,7 @@ def test_the_restarter_imports_almost_nothing(tmp_path: Path) -> None:
     )
     names = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
     assert {name.rpartition(".")[2] for name in names if name.startswith("p2pmods.")} <= {
-        *("cli", "service", "restarter", "system", "init_process")
+        *("cli", "installer", "service", "restarter", "system", "init_process")
     }
 
 
@@ -218,7 +218,9 @@ def test_under_a_service_manager_a_failing_node_delays_itself_until_it_is_stoppe
 def test_restart_updates_the_systemd_unit_of_an_earlier_release(
     data: Path, calls: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    unit = Path(use_manager(monkeypatch, "linux").install(Path(sys.executable)))
+    manager = use_manager(monkeypatch, "linux")
+    manager.install(Path(sys.executable))
+    unit = Path(manager.installed())
     current = unit.read_text()
     old = [line for line in current.splitlines(keepends=True) if not line.startswith("StartLimit")]
     unit.write_text("".join(old).replace("RestartSec=1\n", "RestartSec=10\n"))
@@ -239,7 +241,8 @@ def test_the_launchd_agent_has_no_socket_and_an_earlier_one_loses_it(
         lambda: lifecycle.restart_service(earlier),
         lambda: start_service(plan_saved_service(data), Rollback()),
     ):
-        agent = Path(lifecycle.install_service(earlier))
+        lifecycle.install_service(earlier)
+        agent = Path(managers.Launchd().installed())
         assert "Sockets" in plistlib.loads(agent.read_bytes())
         update()
         assert "Sockets" not in plistlib.loads(agent.read_bytes())

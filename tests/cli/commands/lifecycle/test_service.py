@@ -20,7 +20,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.service.environment import environment_to_save
 from p2pmods.cli.service.lifecycle import permanent_executable
-from p2pmods.cli.service.log_file import MAX_LOG_SIZE, open_log
+from p2pmods.cli.service.log_file import MAX_LOG_SIZE, BoundedLog
 from p2pmods.cli.service.managers import launchd_agent, logon_task, node_command, service_manager, systemd_unit
 from p2pmods.cli.service.settings import ServiceSettings, write_settings
 from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
@@ -169,8 +169,8 @@ def test_unit_that_would_restart_the_node_is_identified(unit: Path, tmp_path: Pa
     (tmp_path / "17" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
     found = find_systemd_unit(17, tmp_path)
     assert found is not None
-    assert "will restart" in found.after_stop_message
-    assert "`systemctl stop p2pmods-seed.service`" in found.after_stop_message
+    assert found.restarts
+    assert found.command("stop") == "sudo systemctl stop p2pmods-seed.service"
     (tmp_path / "18").mkdir()  # A process in a terminal that is itself a service.
     (tmp_path / "18" / "cgroup").write_text("0::/user.slice/user@7.service/app.slice/terminal.service\n")
     assert find_systemd_unit(18, tmp_path) is None
@@ -298,7 +298,9 @@ def test_launchd_install_retries_while_the_previous_agent_unloads(home: Path, mo
     script(home / "launchctl", f"{busy}elif os.path.isdir('busy'): os.rmdir('busy'); sys.exit(5)")
     monkeypatch.setenv("PATH", str(home))
     manager = service_manager("darwin")
-    assert manager.install(home / "python") == manager.install(home / "python") == manager.installed()
+    for _ in range(2):
+        manager.install(home / "python")
+    assert manager.installed()
 
 
 @pytest.mark.windows("pythonw.exe")
@@ -320,14 +322,14 @@ def test_windows_task_runs_a_node_until_it_is_stopped(home: Path) -> None:
 def test_oversized_service_log_is_truncated(tmp_path: Path) -> None:
     log = tmp_path / "service.log"
     for text in ("one", "two", "x" * (1 << 20), "three"):
-        with open_log(log) as opened:
+        with BoundedLog(log) as opened:
             opened.write(f"{text}\n")
     assert log.read_text() == "three\n"
 
 
 def test_service_log_stays_bounded_and_keeps_the_latest_lines(tmp_path: Path) -> None:
     log = tmp_path / "service.log"
-    with open_log(log) as opened:
+    with BoundedLog(log) as opened:
         for number in range(4000):
             opened.write(f"{number:999}\n")
             assert log.stat().st_size <= MAX_LOG_SIZE + 1000

@@ -161,7 +161,7 @@ async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
     await ann.set_up(*TEAM)
     set_up = read_env_file(ann.goenv)
     with monkeypatch.context() as patch:
-        for step, command in (("lifecycle.disable_service", "off"), ("start_service", "on")):
+        for step, command in (("lifecycle.remove_service", "off"), ("start_service", "on")):
             patch.setattr(f"p2pmods.cli.installer.apply.{step}", fail)
             assert (await ann.run(command)).status == 1
             assert read_env_file(ann.goenv)["GOPROXY"] == ann.sandbox.upstream.url

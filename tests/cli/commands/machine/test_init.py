@@ -124,7 +124,7 @@ async def test_join_succeeds_alone_and_the_build_cache_needs_its_own_yes(
     ann = machine()
     answer(monkeypatch, "y\ny\n\n")
     done = await ann.run("join", INVITE)
-    assert (done.status, "no teammate is online" in done.out) == (0, True)
+    assert (done.status, "no teammates online" in done.out) == (0, True)
     assert ("is ready" in done.out, "has not reached team office" in done.out) == (False, True)
     assert "Share compiled packages? [y/N]" in done.err
     assert not (ann.data / "build-cache.json").exists()
@@ -229,7 +229,7 @@ async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(m
 async def test_a_late_failure_restores_the_earlier_setup(
     machine: Any, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
-    def fail(_config: object) -> None:
+    def fail(*_arguments: object) -> None:
         raise error
 
     def settings() -> dict[str, bytes]:
@@ -241,7 +241,7 @@ async def test_a_late_failure_restores_the_earlier_setup(
     if has_setup:
         await ann.set_up("init", "lab", "--public")
     before, teams = settings(), read_joined_swarms(ann.data)
-    monkeypatch.setattr(init, "_check_node", fail)
+    monkeypatch.setattr(init.build_cache, "add_trimpath", fail)
     done = await ann.run("join", INVITE, "--build-cache", "--disk-limit", "5GB", "--yes")
     assert (done.status, "its changes were undone" in done.err) == (1 if has_setup else 130, True), done.err
     assert (settings(), read_joined_swarms(ann.data)) == (before, teams)
@@ -275,7 +275,7 @@ async def test_an_invite_for_another_team_of_the_same_name_is_refused(machine: A
 async def test_setup_says_how_to_get_the_private_modules_of_the_team(machine: Any) -> None:
     ann = machine()
     assert (await ann.run("swarm", "join", INVITE)).status == 0
-    assert "p2pmods init" in (await ann.run("setup")).out
+    assert "p2pmods team setup" in (await ann.run("setup")).out
     assert "only from your Git host" not in (await ann.run("setup", "--strict")).out
 
 

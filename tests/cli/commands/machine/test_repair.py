@@ -89,6 +89,30 @@ async def test_the_gonoproxy_of_the_user_or_of_another_node_stays(ann: Machine, 
     assert "GONOPROXY" in read_env_file(ann.goenv)
 
 
+@pytest.mark.parametrize("ending", ["goproxy", "off", "uninstall"])
+async def test_private_paths_stay_private_after_a_script_has_extended_gonoproxy(ann: Machine, ending: str) -> None:
+    await ann.go_env("-w", "GOPRIVATE=mine.example")
+    await ann.set_up(*TEAM)
+    await ann.go_env("-w", f"GONOPROXY={await ann.go_env('GONOPROXY')},extra.example")
+    if ending == "goproxy":
+        await ann.go_env("-w", "GOPROXY=direct")
+        with trio.fail_after(20):
+            while "p2pmods" in await ann.go_env("GONOPROXY"):  # noqa: ASYNC110 - there is no event
+                await trio.sleep(0.05)
+    else:
+        await (ann.run("off") if ending == "off" else ann.set_up("uninstall"))
+    assert await ann.go_env("GONOPROXY") == f"{await ann.go_env('GOPRIVATE')},extra.example"
+
+
+async def test_team_setup_repeats_a_setup_without_a_team_but_never_opens_a_new_machine(ann: Machine) -> None:
+    done = await ann.run("team", "setup", "--yes")
+    assert (done.status, "p2pmods join INVITE" in done.err, ann.node()) == (1, True, None)
+    await ann.set_up("init")
+    await ann.go_env("-w", "GOPROXY=direct")
+    await ann.set_up("team", "setup")
+    assert (await ann.go_env("GOPROXY")).startswith(ann.node().api)
+
+
 def test_a_file_that_has_changed_again_is_not_overwritten(home: Path) -> None:
     file = home / "env"
     file.write_bytes(b"GONOPROXY=p2pmods\r\nGOPROXY=b\r\n")

@@ -18,6 +18,7 @@ from p2pmods.cli.commands.machine import setup as setup_command
 from p2pmods.cli.go.editor import read_env_file
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret
+from p2pmods.config.setup_record import SetupRecord
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.config.teams import write_joined_swarms
@@ -167,20 +168,25 @@ def test_setup_reports_a_stopped_node_and_another_listener_on_its_port(
 ) -> None:
     name, taken = address
     output = p2pmods_in_process("setup", "--listen", name).out
-    assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods start`" in output
+    assert f"not running\nhint: start it with `P2PMODS_DATA={data} p2pmods start`" in output
     taken.listen()
     output = p2pmods_in_process("setup", "--listen", name).out
-    assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\.\n", output)
+    assert f"warning: {name} is in use by " in output
     assert p2pmods_in_process("setup", "--undo", "--listen", name).status == 0
 
 
-@pytest.mark.parametrize(("port", "expected"), [(4444, []), (4445, ["running at http://127.0.0.1:4445"])])
+RECORD = SetupRecord("http://127.0.0.1:4444", "http://127.0.0.1:4444", None, "")
+
+
+@pytest.mark.parametrize(("port", "expected"), [(4444, []), (4445, ["listening on http://127.0.0.1:4445"])])
 def test_setup_reports_a_node_at_a_different_address(
     monkeypatch: pytest.MonkeyPatch, port: int, expected: list[str]
 ) -> None:
     node = RunningNode(1, f"http://127.0.0.1:{port}", "token", None, "id")
     monkeypatch.setattr(setup_command, "find_node", lambda _data: node)
-    lines = setup_command.node_lines(load_config({"listen": "127.0.0.1:4444", "upstream": "off"}, {}, lambda: None))
+    lines = setup_command.node_lines(
+        load_config({"listen": "127.0.0.1:4444", "upstream": "off"}, {}, lambda: None), RECORD
+    )
     assert len(lines) == len(expected)
     assert all(part in line for part, line in zip(expected, lines, strict=True))
 
@@ -191,7 +197,7 @@ def test_setup_warns_of_an_unresponsive_node(monkeypatch: pytest.MonkeyPatch) ->
 
     monkeypatch.setattr(setup_command, "find_node", hangs)
     config = load_config({"upstream": "off"}, {}, lambda: None)
-    assert setup_command.node_lines(config) == ["warning: the node (process 7) does not answer"]
+    assert setup_command.node_lines(config, RECORD) == ["warning: the node (process 7) does not answer"]
 
 
 def test_undo_keeps_a_goproxy_that_the_user_has_changed(go_command: Path, data: Path) -> None:

@@ -94,7 +94,7 @@ def test_uninstall_asks_for_confirmation_on_a_terminal(
     answer(monkeypatch, typed)
     done = p2pmods_in_process("uninstall", "--data", data)
     assert (done.status, data.exists()) == (status, bool(status))
-    assert ("nothing was removed" in done.err) == bool(status)
+    assert ("nothing was changed" in done.err) == bool(status)
 
 
 @pytest.mark.parametrize(

@@ -56,7 +56,7 @@ async def test_last_administrator_is_warned_before_anything_is_removed(machine):
     await succeeds(bob, "stop")
     for _state in ("running", "stopped"):
         done = await ann.run("uninstall")
-        assert "nothing was removed" in done.err
+        assert "nothing was changed" in done.err
         assert "last administrator of team office" in done.out
         await ann.run("stop")
     assert "no teammate was online" in await ann.set_up("uninstall")

@@ -12,7 +12,7 @@ import structlog.testing
 import trio
 
 from p2pmods.cli.commands.teams.build_cache import turn_on
-from p2pmods.cli.go import trimpath
+from p2pmods.cli.installer.build_cache import add_trimpath
 from p2pmods.cli.rollback import Rollback
 from p2pmods.config.build_cache_switch import is_on
 from tests.builds.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
@@ -113,7 +113,7 @@ def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, mo
         return [file.read_text() if file.exists() else None for file in (tmp_path / "env", switch)]
 
     def interrupt(edit, environ):
-        trimpath.add_trimpath(edit, environ)
+        add_trimpath(edit, environ)
         raise KeyboardInterrupt
 
     switch = tmp_path / "data" / "build-cache.json"
@@ -129,7 +129,7 @@ def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, mo
     assert rollback.run() == []
     assert state() == expected
     if not before:
-        monkeypatch.setattr("p2pmods.cli.commands.teams.build_cache.add_trimpath", interrupt)
+        monkeypatch.setattr("p2pmods.cli.installer.build_cache.add_trimpath", interrupt)
         with pytest.raises(KeyboardInterrupt), rollback:
             turn_on(switch.parent, rollback, trimpath=True)
         assert state() == expected

@@ -185,7 +185,7 @@ async def test_bad_ticket_changes_nothing_and_a_good_one_waits_for_a_member(mach
         assert (await ann.run("team", "invite", *flags)).status == 2
 
     await succeeds(ann, "stop")
-    monkeypatch.setattr("p2pmods.cli.commands.machine.init.TEAMMATE_TIMEOUT", 0)
+    monkeypatch.setattr("p2pmods.cli.commands.machine.init.JOIN_TIMEOUT", 0)
     assert "before the invite expires at" in await bob.set_up("join", invite)
     assert "GOPRIVATE=git.corp.example" in bob.goenv.read_text()
     assert "has not joined team office yet" in (await bob.run("status")).out

@@ -1,4 +1,4 @@
-"""Add `-trimpath` to GOFLAGS in Go's env file, and remove it again.
+"""Turn the shared build cache on and off, along with `-trimpath` in the GOFLAGS of Go's env file.
 
 The file is edited in place, because `go env -w` sorts its lines. The existing value is never parsed and rebuilt:
 GOFLAGS has no escapes, so not every flag survives being quoted again.
@@ -6,13 +6,23 @@ GOFLAGS has no escapes, so not every flag survives being quoted again.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, describe_error
-from p2pmods.cli.rollback import overwrite
-from p2pmods.config.build_cache_switch import GoflagsEdit
-from p2pmods.go.gocmd.arguments import GOFLAGS_WORD
+from p2pmods.cli.rollback import Rollback, overwrite
+from p2pmods.cli.terminal.output import plural
+from p2pmods.config.build_cache_switch import (
+    FILE_NAME,
+    GoflagsEdit,
+    disable,
+    enable,
+    goflags_edit,
+    is_on,
+    wrote_trimpath,
+)
+from p2pmods.go.gocmd.arguments import GOFLAGS_WORD, GoCommand
 from p2pmods.go.gocmd.project import read_bounded
 from p2pmods.go.gocmd.run_go import find_go, read_go_env
 from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE
@@ -23,6 +33,42 @@ if TYPE_CHECKING:
 _PREFIX: Final = "GOFLAGS="
 _FLAG: Final = "-trimpath"
 _MANUAL_HINT: Final = "hint: add -trimpath to the GOFLAGS environment variable, then run this command again"
+
+
+def turn_on(data: Path, *, trimpath: bool) -> None:
+    """Enable sharing, and add -trimpath if it is requested and missing, or change nothing. Raises UserError."""
+    edit = plan_trimpath(os.environ) if trimpath and not has_trimpath({**os.environ, "GOFLAGS": ""}) else None
+    try:
+        if edit is not None:
+            with Rollback() as rollback:
+                rollback.keep_go_file(Path(edit.file), records=[data / FILE_NAME])
+                enable(data, trimpath=True, edit=edit)  # First, so that `off` can undo the edit after a crash.
+                add_trimpath(edit, os.environ)
+        elif not is_on(data):
+            enable(data, trimpath=False)
+    except OSError as error:
+        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+
+
+def undo(data: Path) -> str:
+    """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
+    from p2pmods.builds.buildcache.index import BuildCacheIndex
+    from p2pmods.builds.projects.build_processes import caches_in_use
+
+    if added_trimpath := wrote_trimpath(data):
+        remove_trimpath(goflags_edit(data), os.environ)
+    try:
+        disable(data)
+    except OSError as error:
+        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+    evicted = BuildCacheIndex(data).evict(0, caches_in_use).evicted
+    removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
+    return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
+
+
+def has_trimpath(environ: Mapping[str, str]) -> bool:
+    """Return whether `go` builds with -trimpath in this environment, so that dependencies are shared too."""
+    return GoCommand(Path(), (), environ).is_set("trimpath")
 
 
 def plan_trimpath(environ: Mapping[str, str]) -> GoflagsEdit:
