@@ -24,7 +24,7 @@ def _run_small_parents(arguments: list[str]) -> None:
 
         reap_orphans_if_init()
     if is_restarter:
-        from p2pmods.cli.service.restarter import Restarter
+        from p2pmods.cli.installer.service.restarter import Restarter
 
         if getattr(sys, "frozen", False):
             from p2pmods.base.system.onefile import lock_unpacked_directory, reset_child_environment

@@ -5,7 +5,7 @@ Start with `app.py`, which lists every command and its function. `main.py` is th
 - `commands/`: the flags, help and implementation of each command, imported only when it is used.
 - `client/`: finding, starting and calling the node.
 - `report/` and `terminal/`: turning the node's reports into text, and printing it.
-- `go/`: running the `go` command and changing its settings.
+- `go/`: running the `go` command.
 - `installer/`: setting up a machine, repairing that setup and undoing it.
-- `modules/`, `doctor/`, `service/` and `demo/`: the parts of the larger commands.
+- `modules/`, `doctor/` and `demo/`: the parts of the larger commands.
 """

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.cli import listen_port
-from p2pmods.cli.service import lingering
+from p2pmods.cli.installer import listen_port
+from p2pmods.cli.installer.service import lingering
 from p2pmods.go.gocmd.run_go import find_go
 from tests.cli.sandbox import Sandbox
 from tests.cli.thread_nodes import let_thread_nodes_stop_themselves, start_nodes_in_threads, stop_thread_nodes

@@ -17,7 +17,7 @@ from p2pmods.base.system import files
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.machine import config_file, config_set
 from p2pmods.cli.commands.machine.config_file import ConfigFile
-from p2pmods.cli.service import systemd_unit_lookup
+from p2pmods.cli.installer.service import systemd_unit_lookup
 from tests.cli.runner import p2pmods_in_process
 from tests.disks import as_ordinary_user  # noqa: F401 - a fixture
 from tests.scripts import script

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.errors import UserError
-from p2pmods.cli.go import editor, environment_probe, goprivate
-from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.installer.go import editor, environment_probe, goprivate
+from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, parse_invite
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import p2pmods_in_process
@@ -92,7 +92,7 @@ def test_leaving_the_last_sharing_team_restores_the_fallback_and_no_step_leaks(g
 
 def test_the_service_follows_each_change_of_strict_mode(go: FakeGoEnvFile, monkeypatch: pytest.MonkeyPatch) -> None:
     modes = list[bool]()
-    follow = "p2pmods.cli.service.lingering.follow_lingering"
+    follow = "p2pmods.cli.installer.service.lingering.follow_lingering"
     monkeypatch.setattr(follow, lambda data, _: modes.append(goprivate.is_strict(data, os.environ)) or [])
     go.join_as_init_does(OFFICE)
     go.run("swarm", "leave", "office")

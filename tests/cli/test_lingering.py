@@ -13,9 +13,9 @@ import pytest
 
 from p2pmods.base.system.accounts import own_account
 from p2pmods.cli.commands.machine import init
-from p2pmods.cli.service import lifecycle, lingering
-from p2pmods.cli.service.managers import Background, Systemd
-from p2pmods.cli.service.settings import ServiceSettings, saved_settings, write_settings
+from p2pmods.cli.installer.service import lifecycle, lingering
+from p2pmods.cli.installer.service.managers import Background, Systemd
+from p2pmods.cli.installer.service.settings import ServiceSettings, saved_settings, write_settings
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import Sandbox
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.config.setup_record import strict_token
 from tests.cli.sandbox import Sandbox, read_until
 
@@ -31,7 +31,7 @@ async def sandbox(home: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
     """A sandbox in which commands that run in this process find their default port in use."""
     sandbox = Sandbox(home)
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        monkeypatch.setattr("p2pmods.cli.listen_port.DEFAULT_PORT", taken.getsockname()[1])
+        monkeypatch.setattr("p2pmods.cli.installer.listen_port.DEFAULT_PORT", taken.getsockname()[1])
         async with sandbox.upstream.running():
             yield sandbox
 

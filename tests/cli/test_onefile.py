@@ -14,7 +14,7 @@ from p2pmods.base.system.onefile import STALE_UNPACKED_AGE, lock_unpacked_direct
 from p2pmods.cli.client import node_lease
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _environment, node_command
-from p2pmods.cli.service.managers import node_arguments
+from p2pmods.cli.installer.service.managers import node_arguments
 from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:

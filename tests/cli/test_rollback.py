@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.errors import UserError
-from p2pmods.cli.rollback import MAX_FILE_SIZE, Rollback
+from p2pmods.cli.installer.rollback import MAX_FILE_SIZE, Rollback
 
 if TYPE_CHECKING:
     from pathlib import Path

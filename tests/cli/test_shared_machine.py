@@ -11,9 +11,9 @@ import pytest
 
 from p2pmods.base.system import accounts
 from p2pmods.base.system.accounts import Account
-from p2pmods.cli import listen_port
-from p2pmods.cli.listen_port import Caller
-from p2pmods.cli.service.settings import ServiceSettings, write_settings
+from p2pmods.cli.installer import listen_port
+from p2pmods.cli.installer.listen_port import Caller
+from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
 from p2pmods.config.load import load_config
 from p2pmods.config.off_record import OffRecord, write_off_record
 from p2pmods.config.setup_record import SetupRecord, write_setup_record

@@ -24,8 +24,8 @@ import trio
 from p2pmods.cli.client import node_lease
 from p2pmods.cli.client.control_api import RunningNode, read_node_file
 from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.cli.service.managers import Background
-from p2pmods.cli.service.settings import settings_file
+from p2pmods.cli.installer.service.managers import Background
+from p2pmods.cli.installer.service.settings import settings_file
 from p2pmods.node.run import run_node
 from tests.cli.runner import COMMAND_TIMEOUT
 

@@ -10,8 +10,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from p2pmods.cli.service.managers import node_arguments, systemd_socket_unit
-from p2pmods.cli.service.settings import ServiceSettings, write_settings
+from p2pmods.cli.installer.service.managers import node_arguments, systemd_socket_unit
+from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
 from p2pmods.config.values import Address
 from tests.mesh.discovery.test_mdns_namespaces import ip, skip_reason
 from tests.polling import wait_until_sync

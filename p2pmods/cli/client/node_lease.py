@@ -29,7 +29,7 @@ from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
-from p2pmods.cli.service.activation import activate
+from p2pmods.cli.installer.service.activation import activate
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.settings import BY_KEY

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.cli.service.settings import ServiceSettings
+    from p2pmods.cli.installer.service.settings import ServiceSettings
     from p2pmods.config import Config
     from p2pmods.store.store import Store
 
@@ -46,7 +46,7 @@ def load_settings(flags: Mapping[str, object], *, show_notices: bool = True) -> 
 
 def inherited_flags(flags: Mapping[str, object]) -> dict[str, object]:
     """Return the service's settings that apply to a command with `flags`, in the form of flags."""
-    from p2pmods.cli.service.settings import settings_for
+    from p2pmods.cli.installer.service.settings import settings_for
     from p2pmods.config.sources import from_environment, from_flags
 
     settings = settings_for(data_directory_from_flags(flags))

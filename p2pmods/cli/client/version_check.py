@@ -48,8 +48,8 @@ def describe_mismatch(running: str) -> str:
 
 def restart_hint(data: Path | None = None) -> str:
     """Return the advice on restarting the node of `data`, which is simpler if the service runs it."""
-    from p2pmods.cli.service.settings import settings_for
-    from p2pmods.cli.service.systemd_unit_lookup import unit_of
+    from p2pmods.cli.installer.service.settings import settings_for
+    from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 
     if data is not None and settings_for(data) is not None:
         return f"restart the node: run `{suggest('stop')}`, then `{suggest('start')}`"

@@ -9,7 +9,7 @@ from p2pmods.base.errors import UserError, printable, problem_of
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.doctor.finding import passed, skipped
-from p2pmods.cli.go.goprivate import private_route_warning, strict_mode_obstacle, team_patterns
+from p2pmods.cli.installer.go.goprivate import private_route_warning, strict_mode_obstacle, team_patterns
 from p2pmods.node.control.health import Finding, failed
 
 if TYPE_CHECKING:

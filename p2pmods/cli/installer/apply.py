@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.settings_and_store import load_service_settings
-from p2pmods.cli.go import editor
+from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.plan import Difference, plan_go
 from p2pmods.cli.installer.reach import BACKGROUND_WARNING, Reach, compare_reach
-from p2pmods.cli.installer.service import start_service
+from p2pmods.cli.installer.rollback import Rollback
+from p2pmods.cli.installer.service import lifecycle, lingering
+from p2pmods.cli.installer.service.settings import settings_for
+from p2pmods.cli.installer.service_plan import start_service
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service import lifecycle, lingering
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.config import off_record
 from p2pmods.config.data_directory import make_data_directory
 

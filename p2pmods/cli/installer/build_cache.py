@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, describe_error
-from p2pmods.cli.rollback import Rollback, overwrite
+from p2pmods.cli.installer.rollback import Rollback, overwrite
 from p2pmods.cli.terminal.output import plural
 from p2pmods.config.build_cache_switch import (
     FILE_NAME,

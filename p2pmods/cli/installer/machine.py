@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.go.editor import GoState, read_state
-from p2pmods.cli.go.goprivate import team_paths
+from p2pmods.cli.installer.go.editor import GoState, read_state
+from p2pmods.cli.installer.go.goprivate import team_paths
 from p2pmods.config.off_record import OffRecord, read_off_record
 
 if TYPE_CHECKING:

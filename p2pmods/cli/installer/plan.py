@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.cli.go import editor
-from p2pmods.cli.go.goproxy import redacted_command
+from p2pmods.cli.installer.go import editor
+from p2pmods.cli.installer.go.goproxy import redacted_command
 from p2pmods.cli.installer.machine import Machine
-from p2pmods.cli.installer.service import START_STEP, ServicePlan, plan_saved_service
+from p2pmods.cli.installer.service_plan import START_STEP, ServicePlan, plan_saved_service
 from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.config.setup_record import FILE_NAME
 

@@ -11,7 +11,7 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system import macos
 from p2pmods.cli.client.control_api import NodeRefused, find_node
-from p2pmods.cli.service.settings import settings_for
+from p2pmods.cli.installer.service.settings import settings_for
 
 if TYPE_CHECKING:
     from p2pmods.cli.installer.plan import Difference

@@ -10,9 +10,9 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData, UserError
-from p2pmods.cli.go.editor import GoState, Wanted
-from p2pmods.cli.go.goprivate import hides_go_environment, strict_mode_obstacle
-from p2pmods.cli.go.goproxy import node_url
+from p2pmods.cli.installer.go.editor import GoState, Wanted
+from p2pmods.cli.installer.go.goprivate import hides_go_environment, strict_mode_obstacle
+from p2pmods.cli.installer.go.goproxy import node_url
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, without_self
 from p2pmods.config.setup_record import SetupRecord, new_strict_token

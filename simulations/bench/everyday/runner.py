@@ -9,7 +9,7 @@ import time
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.service.log_file import LOG_FILE
+from p2pmods.cli.installer.service.log_file import LOG_FILE
 from simulations.bench.children import BenchFailed
 from simulations.bench.everyday.cases import NEW_TAG, OLD_TAG, Teammate
 from simulations.bench.everyday.mirrors import workload_mirror

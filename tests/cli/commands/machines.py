@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.cli.client.control_api import RunningNode, find_node
-from p2pmods.cli.service.managers import Background
+from p2pmods.cli.installer.service.managers import Background
 from tests.cli.sandbox import Sandbox, User
 
 if TYPE_CHECKING:

@@ -25,14 +25,14 @@ from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
 from p2pmods.cli.doctor.finding import go_reset_command, go_set_command, passed, skipped
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
-from p2pmods.cli.go.goprivate import is_strict
-from p2pmods.cli.go.goproxy import redacted_value
-from p2pmods.cli.go.sumdb_fallback import fallback_problem
+from p2pmods.cli.installer.go.goprivate import is_strict
+from p2pmods.cli.installer.go.goproxy import redacted_value
+from p2pmods.cli.installer.go.sumdb_fallback import fallback_problem
 from p2pmods.cli.installer.plan import plan_on
+from p2pmods.cli.installer.service.activation import start_hint
+from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import teammates_text
-from p2pmods.cli.service.activation import start_hint
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.pattern_normalization import (

@@ -21,8 +21,10 @@ from p2pmods.cli.doctor.build_files import check_build_files
 from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.doctor.wsl import nat_problem
-from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.go.refused_versions import refused_in_projects
+from p2pmods.cli.installer.go.goprivate import private_route_warning
+from p2pmods.cli.installer.service import lingering
+from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
@@ -39,8 +41,6 @@ from p2pmods.cli.report.status_summary import (
     saved_text,
     summary_lines,
 )
-from p2pmods.cli.service import lingering
-from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import (
     FailureLine,
     ago,

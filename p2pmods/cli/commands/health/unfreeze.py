@@ -11,14 +11,14 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory, opened_store
 from p2pmods.cli.commands.health.alarms import active_alarms, tree_rows
-from p2pmods.cli.options import data_option, yes_option
-from p2pmods.cli.service.lifecycle import (
+from p2pmods.cli.installer.service.lifecycle import (
     installed_settings_for,
     load_node_settings,
     restart_service,
     stop_node,
     wait_and_find_node,
 )
+from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.terminal.output import echo, print_rows, require_yes
 from p2pmods.proxy.alarms.kinds import alarm_subject
 from p2pmods.store.datadir.node_leases import is_leased

@@ -15,11 +15,11 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.teams.team_plan import setup_advice
+from p2pmods.cli.installer.service.log_file import LOG_FILE, read_log
+from p2pmods.cli.installer.service.managers import NAME, Systemd, manager_of
+from p2pmods.cli.installer.service.settings import settings_for
+from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.options import data_option
-from p2pmods.cli.service.log_file import LOG_FILE, read_log
-from p2pmods.cli.service.managers import NAME, Systemd, manager_of
-from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.terminal.output import echo, echo_err
 
 if TYPE_CHECKING:

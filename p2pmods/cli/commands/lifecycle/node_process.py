@@ -16,11 +16,11 @@ from p2pmods.base.errors import P2pmodsError, UserError, leaf_exceptions
 from p2pmods.base.httpd.inherited import launchd_listeners, listeners_from, refuse_requests, systemd_listeners
 from p2pmods.base.system.memory import use_one_heap
 from p2pmods.cli.fast_imports import fast_imports
+from p2pmods.cli.installer.service.activation import START_FAILED_MESSAGE, can_be_held
+from p2pmods.cli.installer.service.log_file import ERROR_PREFIX
+from p2pmods.cli.installer.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
+from p2pmods.cli.installer.service.settings import enter_service, start_record
 from p2pmods.cli.options import with_settings
-from p2pmods.cli.service.activation import START_FAILED_MESSAGE, can_be_held
-from p2pmods.cli.service.log_file import ERROR_PREFIX
-from p2pmods.cli.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
-from p2pmods.cli.service.settings import enter_service, start_record
 from p2pmods.cli.terminal.output import echo_err
 
 if TYPE_CHECKING:

@@ -23,16 +23,13 @@ from p2pmods.cli.client.version_check import describe_mismatch, other_running_ve
 from p2pmods.cli.commands.machine.setup import explain_stopped_node
 from p2pmods.cli.commands.teams.team_plan import setup_advice
 from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.listen_port import goproxy_port, move_goproxy
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference
-from p2pmods.cli.installer.service import ServicePlan, plan_new_service, plan_saved_service
-from p2pmods.cli.installer.wanted import Goal
-from p2pmods.cli.listen_port import goproxy_port, move_goproxy
-from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
-from p2pmods.cli.service import lingering
-from p2pmods.cli.service.activation import activate, held_address, start_hint
-from p2pmods.cli.service.environment import extra_variables, variable_problems
-from p2pmods.cli.service.lifecycle import (
+from p2pmods.cli.installer.service import lingering
+from p2pmods.cli.installer.service.activation import activate, held_address, start_hint
+from p2pmods.cli.installer.service.environment import extra_variables, variable_problems
+from p2pmods.cli.installer.service.lifecycle import (
     cancel_restart,
     check_lasting,
     installed_settings,
@@ -44,9 +41,9 @@ from p2pmods.cli.service.lifecycle import (
     wait_and_find_node,
     wait_for_node,
 )
-from p2pmods.cli.service.managers import Systemd, manager_of, node_command, service_manager
-from p2pmods.cli.service.restarter import Restarter
-from p2pmods.cli.service.settings import (
+from p2pmods.cli.installer.service.managers import Systemd, manager_of, node_command, service_manager
+from p2pmods.cli.installer.service.restarter import Restarter
+from p2pmods.cli.installer.service.settings import (
     ServiceSettings,
     read_settings,
     saved_settings,
@@ -54,7 +51,10 @@ from p2pmods.cli.service.settings import (
     settings_for,
     start_record,
 )
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
+from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit, restart_unit
+from p2pmods.cli.installer.service_plan import ServicePlan, plan_new_service, plan_saved_service
+from p2pmods.cli.installer.wanted import Goal
+from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
 from p2pmods.cli.terminal.output import (
     date,
     duration,

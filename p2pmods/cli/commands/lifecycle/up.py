@@ -35,10 +35,10 @@ from p2pmods.cli.commands.lifecycle.installation_watch import (
     installed_files,
 )
 from p2pmods.cli.commands.teams.team_plan import is_set_up_or_in_team
-from p2pmods.cli.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
+from p2pmods.cli.installer.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
+from p2pmods.cli.installer.service.activation import can_be_held, held_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
-from p2pmods.cli.service.activation import can_be_held, held_address
 from p2pmods.cli.signals import cancel_on_signal, was_signaled
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr

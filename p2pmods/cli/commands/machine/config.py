@@ -11,8 +11,8 @@ import click
 from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
+from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import Flags, has_subcommand, json_option, with_settings
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
 from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.reports.status import ConfigReport
-    from p2pmods.cli.service.settings import ServiceSettings
+    from p2pmods.cli.installer.service.settings import ServiceSettings
     from p2pmods.config import Config
     from p2pmods.config.policy.rules import Rule
 

@@ -17,15 +17,13 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.machine.config_file import ConfigFile
-from p2pmods.cli.go.editor import apply
+from p2pmods.cli.installer.go.editor import apply
+from p2pmods.cli.installer.listen_port import ensure_free_port, is_free, move_socket
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import plan_go
-from p2pmods.cli.installer.wanted import Goal
-from p2pmods.cli.listen_port import ensure_free_port, is_free, move_socket
-from p2pmods.cli.options import complete_files, data_option
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service.activation import held_address
-from p2pmods.cli.service.lifecycle import (
+from p2pmods.cli.installer.rollback import Rollback
+from p2pmods.cli.installer.service.activation import held_address
+from p2pmods.cli.installer.service.lifecycle import (
     installed_settings_for,
     load_node_settings,
     restart_service,
@@ -33,8 +31,10 @@ from p2pmods.cli.service.lifecycle import (
     wait_and_find_node,
     wait_for_node,
 )
-from p2pmods.cli.service.settings import ServiceSettings, settings_file, settings_for, write_settings
-from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit, find_systemd_unit, restart_unit
+from p2pmods.cli.installer.service.settings import ServiceSettings, settings_file, settings_for, write_settings
+from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit, find_systemd_unit, restart_unit
+from p2pmods.cli.installer.wanted import Goal
+from p2pmods.cli.options import complete_files, data_option
 from p2pmods.cli.terminal.output import echo, print_messages
 from p2pmods.config.broken_files import Tolerance, tolerance
 from p2pmods.config.docker import docker_build_hint

@@ -36,9 +36,15 @@ from p2pmods.cli.commands.teams.team_plan import (
     is_set_up_or_in_team,
     new_recovery_code,
 )
-from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.apply import Outcome, apply
+from p2pmods.cli.installer.go.goprivate import private_route_warning
+from p2pmods.cli.installer.rollback import Rollback
+from p2pmods.cli.installer.service import lingering
+from p2pmods.cli.installer.service.activation import start_hint
+from p2pmods.cli.installer.service.environment import variable_problems
+from p2pmods.cli.installer.service.managers import background_advice
+from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import (
     TEAM_HELP,
     Flags,
@@ -50,12 +56,6 @@ from p2pmods.cli.options import (
     yes_option,
 )
 from p2pmods.cli.report.mesh import teammates_text
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service import lingering
-from p2pmods.cli.service.activation import start_hint
-from p2pmods.cli.service.environment import variable_problems
-from p2pmods.cli.service.managers import background_advice
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import (
     confirm,
     echo,

@@ -10,13 +10,13 @@ from p2pmods.base.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
 from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.teams.team_plan import OutdatedInvite, team_to_create, team_to_join
-from p2pmods.cli.go.goproxy import require_effect
 from p2pmods.cli.installer.build_cache import has_trimpath
+from p2pmods.cli.installer.go.goproxy import require_effect
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference, plan_go
-from p2pmods.cli.installer.service import plan_service
+from p2pmods.cli.installer.service.lingering import planned_step
+from p2pmods.cli.installer.service_plan import plan_service
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.cli.service.lingering import planned_step
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.team_paths import SharedPaths
@@ -27,8 +27,8 @@ from p2pmods.go.gomod.patterns import Patterns
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from p2pmods.cli.go.editor import Change
-    from p2pmods.cli.installer.service import ServicePlan
+    from p2pmods.cli.installer.go.editor import Change
+    from p2pmods.cli.installer.service_plan import ServicePlan
     from p2pmods.config import Config
     from p2pmods.config.joined_swarms import PrivateSwarm
 

@@ -10,14 +10,14 @@ from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.machine.setup import setup_warnings
 from p2pmods.cli.commands.teams.team_plan import setup_advice
-from p2pmods.cli.go.editor import read_state
-from p2pmods.cli.go.goprivate import override_warnings
-from p2pmods.cli.go.goproxy import overriding_variable, redacted_value, require_effect
 from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.go.editor import read_state
+from p2pmods.cli.installer.go.goprivate import override_warnings
+from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value, require_effect
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
+from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.cli.options import data_option
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, print_messages, print_rows, warn
 from p2pmods.config.off_record import is_off
 from p2pmods.config.setup_record import read_setup_record
@@ -27,7 +27,7 @@ from p2pmods.store.datadir.lifecycle import is_locked
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.cli.go.editor import Change
+    from p2pmods.cli.installer.go.editor import Change
     from p2pmods.cli.installer.machine import Machine
 
 

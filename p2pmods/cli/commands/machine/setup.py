@@ -15,15 +15,16 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.doctor.finding import go_set_command
-from p2pmods.cli.go.editor import Stage, read_state
-from p2pmods.cli.go.goprivate import (
+from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.go.editor import Stage, read_state
+from p2pmods.cli.installer.go.goprivate import (
     describe_private_edits,
     is_strict,
     override_warnings,
     private_route_warning,
     team_paths,
 )
-from p2pmods.cli.go.goproxy import (
+from p2pmods.cli.installer.go.goproxy import (
     manual_undo_command,
     overriding_variable,
     private_lists_to_restore,
@@ -32,16 +33,15 @@ from p2pmods.cli.go.goproxy import (
     require_effect,
     restore_commands,
 )
-from p2pmods.cli.go.sumdb_fallback import fallback_problem
-from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.go.sumdb_fallback import fallback_problem
+from p2pmods.cli.installer.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference, plan_go
+from p2pmods.cli.installer.service.activation import held_address, start_hint
+from p2pmods.cli.installer.service.lingering import planned_step
+from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.options import Flags, json_option, with_settings
-from p2pmods.cli.service.activation import held_address, start_hint
-from p2pmods.cli.service.lingering import planned_step
-from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, print_messages, print_rows
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns

@@ -20,10 +20,10 @@ from p2pmods.cli.commands.machine import setup as setup_command
 from p2pmods.cli.commands.teams import team_leave
 from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.plan import is_in_go_settings
+from p2pmods.cli.installer.service import lifecycle, lingering
+from p2pmods.cli.installer.service.settings import saved_settings
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, yes_option
-from p2pmods.cli.service import lifecycle, lingering
-from p2pmods.cli.service.settings import saved_settings
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, first_few, plural, print_rows, require_yes, size
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE

@@ -11,6 +11,7 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.base.problems import HINT, Code, Problem
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import (
     NOT_RUNNING,
@@ -25,7 +26,6 @@ from p2pmods.cli.report.mesh import (
     swarms_of,
     uploads_text,
 )
-from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     echo,

@@ -141,7 +141,7 @@ def _status_report(data: Path) -> BuildCacheStatus:
 
 def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str]:
     """Yield the reasons why an enabled cache shares less than the user expects, each with a hint if there is one."""
-    from p2pmods.cli.service.activation import start_hint
+    from p2pmods.cli.installer.service.activation import start_hint
 
     mesh = node["mesh"]
     if not has_team:

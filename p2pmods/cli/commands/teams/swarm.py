@@ -23,10 +23,10 @@ from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.teams import team
 from p2pmods.cli.commands.teams.team_plan import exposure_lines, require_valid_ticket, team_to_create, team_to_join
-from p2pmods.cli.go.editor import ADDED_FILE, read_added
-from p2pmods.cli.go.goprivate import describe_private_edits, override_warnings, team_paths
-from p2pmods.cli.go.goproxy import redacted_command
 from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.go.editor import ADDED_FILE, read_added
+from p2pmods.cli.installer.go.goprivate import describe_private_edits, override_warnings, team_paths
+from p2pmods.cli.installer.go.goproxy import redacted_command
 from p2pmods.cli.installer.plan import Difference, observe, plan_go
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, json_option, patterns_option, print_group_help, with_default

@@ -12,12 +12,12 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.installer.service import plan_service, start_service
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service import lifecycle
-from p2pmods.cli.service.lifecycle import remove_service
-from p2pmods.cli.service.managers import service_manager
-from p2pmods.cli.service.settings import saved_settings, settings_file
+from p2pmods.cli.installer.rollback import Rollback
+from p2pmods.cli.installer.service import lifecycle
+from p2pmods.cli.installer.service.lifecycle import remove_service
+from p2pmods.cli.installer.service.managers import service_manager
+from p2pmods.cli.installer.service.settings import saved_settings, settings_file
+from p2pmods.cli.installer.service_plan import plan_service, start_service
 from p2pmods.config.joined_swarms import PrivateSwarm
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.config.teams import write_joined_swarms

@@ -6,8 +6,8 @@ import json
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.commands.lifecycle.logs import new_lines
-from p2pmods.cli.service.log_file import LOG_FILE, MAX_LOG_SIZE, BoundedLog
-from p2pmods.cli.service.settings import ServiceSettings, write_settings
+from p2pmods.cli.installer.service.log_file import LOG_FILE, MAX_LOG_SIZE, BoundedLog
+from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
 from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:

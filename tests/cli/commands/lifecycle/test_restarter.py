@@ -19,14 +19,20 @@ import pytest
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.commands.lifecycle import node_process
-from p2pmods.cli.installer import service
-from p2pmods.cli.installer.service import plan_saved_service, plan_service, start_service
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service import lifecycle, managers, restarter
-from p2pmods.cli.service.activation import activate
-from p2pmods.cli.service.lifecycle import remove_service
-from p2pmods.cli.service.restarter import Restarter, StartRecord
-from p2pmods.cli.service.settings import ServiceSettings, find_restarter, settings_file, start_record, write_settings
+from p2pmods.cli.installer import service_plan
+from p2pmods.cli.installer.rollback import Rollback
+from p2pmods.cli.installer.service import lifecycle, managers, restarter
+from p2pmods.cli.installer.service.activation import activate
+from p2pmods.cli.installer.service.lifecycle import remove_service
+from p2pmods.cli.installer.service.restarter import Restarter, StartRecord
+from p2pmods.cli.installer.service.settings import (
+    ServiceSettings,
+    find_restarter,
+    settings_file,
+    start_record,
+    write_settings,
+)
+from p2pmods.cli.installer.service_plan import plan_saved_service, plan_service, start_service
 from tests.cli.runner import p2pmods_in_process
 from tests.polling import wait_until_sync
 from tests.scripts import script
@@ -191,7 +197,7 @@ def calls(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def use_manager(monkeypatch: pytest.MonkeyPatch, platform: str) -> managers.ServiceManager:
     manager = managers.service_manager(platform)
-    for module in (managers, lifecycle, service):
+    for module in (managers, lifecycle, service_plan):
         monkeypatch.setattr(module, "service_manager", lambda: manager)
     return manager
 

@@ -18,12 +18,18 @@ import trio
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.service.environment import environment_to_save
-from p2pmods.cli.service.lifecycle import permanent_executable
-from p2pmods.cli.service.log_file import MAX_LOG_SIZE, BoundedLog
-from p2pmods.cli.service.managers import launchd_agent, logon_task, node_command, service_manager, systemd_unit
-from p2pmods.cli.service.settings import ServiceSettings, write_settings
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
+from p2pmods.cli.installer.service.environment import environment_to_save
+from p2pmods.cli.installer.service.lifecycle import permanent_executable
+from p2pmods.cli.installer.service.log_file import MAX_LOG_SIZE, BoundedLog
+from p2pmods.cli.installer.service.managers import (
+    launchd_agent,
+    logon_task,
+    node_command,
+    service_manager,
+    systemd_unit,
+)
+from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
+from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.cli.sandbox import Sandbox, read_until
 from tests.polling import wait_until_sync

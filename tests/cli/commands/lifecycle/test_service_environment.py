@@ -12,16 +12,16 @@ import pytest
 from p2pmods.base.errors import UsageError
 from p2pmods.base.system.programs import EXE
 from p2pmods.cli.commands.lifecycle import service
-from p2pmods.cli.installer.service import plan_service
-from p2pmods.cli.service.environment import variable_problems
-from p2pmods.cli.service.managers import service_manager
-from p2pmods.cli.service.settings import (
+from p2pmods.cli.installer.service.environment import variable_problems
+from p2pmods.cli.installer.service.managers import service_manager
+from p2pmods.cli.installer.service.settings import (
     ServiceSettings,
     enter_service,
     settings_file,
     settings_to_save,
     write_settings,
 )
+from p2pmods.cli.installer.service_plan import plan_service
 from p2pmods.config.settings import SETTINGS
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl

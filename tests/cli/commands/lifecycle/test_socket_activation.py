@@ -27,14 +27,14 @@ import trio
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.httpd import inherited
-from p2pmods.cli import listen_port
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.commands.lifecycle import node_process, service
-from p2pmods.cli.go.editor import read_env_file
-from p2pmods.cli.service import lifecycle
-from p2pmods.cli.service.activation import can_be_held
-from p2pmods.cli.service.environment import environment_to_save
-from p2pmods.cli.service.managers import (
+from p2pmods.cli.installer import listen_port
+from p2pmods.cli.installer.go.editor import read_env_file
+from p2pmods.cli.installer.service import lifecycle
+from p2pmods.cli.installer.service.activation import can_be_held
+from p2pmods.cli.installer.service.environment import environment_to_save
+from p2pmods.cli.installer.service.managers import (
     Launchd,
     launchd_agent,
     node_arguments,
@@ -42,7 +42,7 @@ from p2pmods.cli.service.managers import (
     systemd_socket_unit,
     systemd_unit,
 )
-from p2pmods.cli.service.settings import ServiceSettings, saved_settings, settings_file, write_settings
+from p2pmods.cli.installer.service.settings import ServiceSettings, saved_settings, settings_file, write_settings
 from p2pmods.config import docker
 from p2pmods.config.values import Address
 from tests.cli.runner import p2pmods_in_process

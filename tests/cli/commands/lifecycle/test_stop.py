@@ -14,7 +14,7 @@ import trio
 from p2pmods.base.httpd.parser import ServerLimits
 from p2pmods.cli import signals
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.cli.service import lifecycle
+from p2pmods.cli.installer.service import lifecycle
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.sandbox import GREET, Sandbox, read_until
 

@@ -14,7 +14,7 @@ import trio
 from p2pmods.base.errors import UserError
 from p2pmods.base.system import macos
 from p2pmods.cli.commands.machine import init
-from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns

@@ -11,9 +11,9 @@ import trio
 
 from p2pmods.base.errors import Unavailable
 from p2pmods.base.system import macos
-from p2pmods.cli.go.editor import read_env_file
-from p2pmods.cli.service.managers import Background, Systemd
-from p2pmods.cli.service.settings import saved_settings
+from p2pmods.cli.installer.go.editor import read_env_file
+from p2pmods.cli.installer.service.managers import Background, Systemd
+from p2pmods.cli.installer.service.settings import saved_settings
 from p2pmods.node import gonoproxy_guard
 from p2pmods.node.control import reach
 from tests.cli.thread_nodes import ThreadNode

@@ -15,7 +15,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import command_line, quoted
 from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.commands.machine import setup as setup_command
-from p2pmods.cli.go.editor import read_env_file
+from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret
 from p2pmods.config.setup_record import SetupRecord
@@ -39,7 +39,9 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> P
     monkeypatch.setenv("P2PMODS_DATA", str(tmp_path / "data"))
     monkeypatch.setenv("GOENV", str(tmp_path / "goenv"))
     monkeypatch.setenv("GOFLAGS", "")
-    monkeypatch.setattr("p2pmods.cli.listen_port.is_free", lambda _port: True)  # The developer may run a node.
+    monkeypatch.setattr(
+        "p2pmods.cli.installer.listen_port.is_free", lambda _port: True
+    )  # The developer may run a node.
     return tmp_path / "data"
 
 
@@ -175,7 +177,7 @@ def test_setup_reports_a_stopped_node_and_another_listener_on_its_port(
     assert p2pmods_in_process("setup", "--undo", "--listen", name).status == 0
 
 
-RECORD = SetupRecord("http://127.0.0.1:4444", "http://127.0.0.1:4444", None, "")
+RECORD = SetupRecord("http://127.0.0.1:4444", "http://127.0.0.1:4444", None, "", None)
 
 
 @pytest.mark.parametrize(("port", "expected"), [(4444, []), (4445, ["listening on http://127.0.0.1:4445"])])

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.cli.go import editor
-from p2pmods.cli.go.editor import read_env_file
-from p2pmods.cli.rollback import Rollback
-from p2pmods.cli.service import lifecycle
+from p2pmods.cli.installer.go import editor
+from p2pmods.cli.installer.go.editor import read_env_file
+from p2pmods.cli.installer.rollback import Rollback
+from p2pmods.cli.installer.service import lifecycle
 from p2pmods.config import off_record, setup_record
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.go.gomod.patterns import Patterns

@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
-from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit
+from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
 from tests.cli.commands.lifecycle.test_service import SYSTEMCTL
 from tests.cli.runner import answer, p2pmods_in_process
@@ -202,7 +202,7 @@ async def test_node_that_systemd_would_restart_is_left_running(
     sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
-    monkeypatch.setattr("p2pmods.cli.service.lifecycle.find_systemd_unit", lambda _pid: seed)
+    monkeypatch.setattr("p2pmods.cli.installer.service.lifecycle.find_systemd_unit", lambda _pid: seed)
     with sandbox.node():
         done = await sandbox.p2pmods("uninstall", "--yes")
         assert done.status == 1

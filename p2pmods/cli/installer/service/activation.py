@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.client.limits import LIMITS
-from p2pmods.cli.service.log_file import start_failure
-from p2pmods.cli.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, POLL_INTERVAL
-from p2pmods.cli.service.settings import find_restarter, saved_settings, settings_for, start_record
+from p2pmods.cli.installer.service.log_file import start_failure
+from p2pmods.cli.installer.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, POLL_INTERVAL
+from p2pmods.cli.installer.service.settings import find_restarter, saved_settings, settings_for, start_record
 from p2pmods.config.off_record import is_off
 from p2pmods.config.values import Address
 
@@ -42,7 +42,7 @@ def held_address(data: Path) -> Address | None:
     settings = settings_for(data)
     if settings is None or settings.socket is None:
         return None
-    from p2pmods.cli.service.managers import service_manager  # Imported late, because it is slow to load.
+    from p2pmods.cli.installer.service.managers import service_manager  # Imported late, because it is slow to load.
 
     return settings.socket if service_manager().holds_socket() else None
 

@@ -14,25 +14,25 @@ from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
 from p2pmods.cli.client.version_check import other_running_version
-from p2pmods.cli.service import lifecycle
-from p2pmods.cli.service.activation import held_address
-from p2pmods.cli.service.environment import extra_variables
-from p2pmods.cli.service.managers import Systemd, background_advice, manager_of, service_manager
-from p2pmods.cli.service.settings import (
+from p2pmods.cli.installer.service import lifecycle
+from p2pmods.cli.installer.service.activation import held_address
+from p2pmods.cli.installer.service.environment import extra_variables
+from p2pmods.cli.installer.service.managers import Systemd, background_advice, manager_of, service_manager
+from p2pmods.cli.installer.service.settings import (
     ServiceSettings,
     saved_settings,
     settings_for,
     settings_to_save,
     write_settings,
 )
-from p2pmods.cli.service.systemd_unit_lookup import unit_of
+from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from p2pmods.cli.rollback import Rollback
+    from p2pmods.cli.installer.rollback import Rollback
     from p2pmods.config import Config
 
 START_STEP: Final = "Start the node"

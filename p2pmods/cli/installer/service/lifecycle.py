@@ -16,11 +16,11 @@ from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.settings_and_store import load_service_settings
-from p2pmods.cli.listen_port import ensure_free_port
-from p2pmods.cli.service.activation import activate, can_be_held
-from p2pmods.cli.service.log_file import start_failure
-from p2pmods.cli.service.managers import UNLOAD_TIMEOUT, Background, manager_of, service_manager
-from p2pmods.cli.service.settings import (
+from p2pmods.cli.installer.listen_port import ensure_free_port
+from p2pmods.cli.installer.service.activation import activate, can_be_held
+from p2pmods.cli.installer.service.log_file import start_failure
+from p2pmods.cli.installer.service.managers import UNLOAD_TIMEOUT, Background, manager_of, service_manager
+from p2pmods.cli.installer.service.settings import (
     ServiceSettings,
     find_restarter,
     remove_settings,
@@ -31,7 +31,7 @@ from p2pmods.cli.service.settings import (
     start_record,
     write_settings,
 )
-from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
+from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit
 from p2pmods.cli.terminal.output import echo_err
 from p2pmods.config.docker import host_to_hold
 from p2pmods.config.off_record import is_off

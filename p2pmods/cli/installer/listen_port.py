@@ -26,8 +26,8 @@ from p2pmods.base.system.accounts import is_only_user, own_account
 from p2pmods.base.system.files import write_atomic
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, inherited_flags
-from p2pmods.cli.service.activation import can_be_held, held_address
-from p2pmods.cli.service.settings import settings_for, write_settings
+from p2pmods.cli.installer.service.activation import can_be_held, held_address
+from p2pmods.cli.installer.service.settings import settings_for, write_settings
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.off_record import read_off_record
@@ -180,7 +180,7 @@ def follow_service_node(config: Config, inherited: Collection[int]) -> None:
     if port and port != listen.port and listen.host == DEFAULT_HOST and (has_moved or not is_free(port)):
         move_goproxy(data, port, listen.port)
     if has_moved:
-        from p2pmods.cli.service.managers import Systemd, service_manager
+        from p2pmods.cli.installer.service.managers import Systemd, service_manager
 
         if isinstance(manager := service_manager(), Systemd):
             manager.reopen_socket()
@@ -191,7 +191,7 @@ def move_socket(data: Path, listen: Address) -> bool:
     settings = settings_for(data)
     if settings is None or settings.socket in (None, listen) or not can_be_held(listen):
         return False
-    from p2pmods.cli.service.managers import Launchd, Systemd, service_manager  # This is slow to load.
+    from p2pmods.cli.installer.service.managers import Launchd, Systemd, service_manager  # This is slow to load.
 
     try:
         if isinstance(manager := service_manager(), Systemd | Launchd):
@@ -215,8 +215,8 @@ def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
     record = read_setup_record(data)
     if record is None or record.node != f"http://{DEFAULT_HOST}:{old_port}":
         return
-    from p2pmods.cli.go import editor  # Imported late, because every start of a node loads this module.
-    from p2pmods.cli.rollback import Rollback
+    from p2pmods.cli.installer.go import editor  # Imported late, because every start of a node loads this module.
+    from p2pmods.cli.installer.rollback import Rollback
 
     state = editor.read_state(data, os.environ)
     old_url, node = re.compile(rf"{re.escape(record.node)}\b"), f"http://{DEFAULT_HOST}:{new_port}"

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.base.suggested_commands import command_line, suggest
-from p2pmods.cli.go.editor import Stage
+from p2pmods.cli.installer.go.editor import Stage
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.setup_record import FILE_NAME, TOKEN_PATTERN
 from p2pmods.go.gomod.goproxy import redact_goproxy
@@ -17,7 +17,7 @@ from p2pmods.go.gomod.goproxy import redact_goproxy
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.cli.go.editor import Change, Edit
+    from p2pmods.cli.installer.go.editor import Change, Edit
     from p2pmods.config import Config
 
 _STRICT_TOKEN: Final = re.compile(rf"/{TOKEN_PATTERN}(?=[,|]|\Z)")

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError, describe_error
 from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.cli.go.open_programs import SavedSettings, restart_request
+from p2pmods.cli.installer.go.open_programs import SavedSettings, restart_request
 from p2pmods.cli.terminal.output import warn
 from p2pmods.config import setup_record
 from p2pmods.config.broken_files import read_or_tolerate, tolerate
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from p2pmods.base.problems import Problem
-    from p2pmods.cli.rollback import Rollback
+    from p2pmods.cli.installer.rollback import Rollback
     from p2pmods.config.setup_record import SetupRecord
 
 ADDED_FILE: Final = "go-private.json"

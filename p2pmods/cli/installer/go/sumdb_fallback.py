@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData, NotFound
 from p2pmods.base.problems import Problem
-from p2pmods.cli.service.activation import held_address
+from p2pmods.cli.installer.service.activation import held_address
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME, parse_gosumdb

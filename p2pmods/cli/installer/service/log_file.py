@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 from p2pmods.base.errors import UserError, last_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import open_for_reading
-from p2pmods.cli.service.restarter import DELAY_MESSAGE
+from p2pmods.cli.installer.service.restarter import DELAY_MESSAGE
 
 if TYPE_CHECKING:
     from pathlib import Path

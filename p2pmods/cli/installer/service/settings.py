@@ -17,9 +17,14 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.base.errors import StoreError, UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import read_json
-from p2pmods.cli.service.environment import STALE_VARIABLES, environment_to_save, with_saved, without_settings
-from p2pmods.cli.service.log_file import LOG_FILE, BoundedLog
-from p2pmods.cli.service.restarter import ARGUMENTS, StartRecord
+from p2pmods.cli.installer.service.environment import (
+    STALE_VARIABLES,
+    environment_to_save,
+    with_saved,
+    without_settings,
+)
+from p2pmods.cli.installer.service.log_file import LOG_FILE, BoundedLog
+from p2pmods.cli.installer.service.restarter import ARGUMENTS, StartRecord
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json

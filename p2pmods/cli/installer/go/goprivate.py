@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.commands.teams.team_plan import current_teams
-from p2pmods.cli.go.editor import Stage, saved_settings
+from p2pmods.cli.installer.go.editor import Stage, saved_settings
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import read_setup_record
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.cli.go.editor import Change
+    from p2pmods.cli.installer.go.editor import Change
 
 
 def team_paths(data: Path) -> SharedPaths:
@@ -68,7 +68,9 @@ def hides_go_environment(environ: Mapping[str, str]) -> bool:
     system: str = sys.platform
     if system != "darwin":
         return False
-    from p2pmods.cli.go.environment_probe import can_read_go_environment  # Imported late, because it is slow to load.
+    from p2pmods.cli.installer.go.environment_probe import (
+        can_read_go_environment,
+    )  # Imported late, because it is slow to load.
 
     return not can_read_go_environment(environ)
 

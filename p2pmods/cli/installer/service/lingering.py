@@ -14,12 +14,12 @@ from p2pmods.base.errors import UserError, problem_of
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.accounts import own_account
 from p2pmods.base.system.files import read_regular, write_atomic
-from p2pmods.cli.service.settings import saved_settings, settings_file, settings_for
+from p2pmods.cli.installer.service.settings import saved_settings, settings_file, settings_for
 from p2pmods.config.setup_record import strict_token
 
 if TYPE_CHECKING:
-    from p2pmods.cli.rollback import Rollback
-    from p2pmods.cli.service.settings import ServiceSettings
+    from p2pmods.cli.installer.rollback import Rollback
+    from p2pmods.cli.installer.service.settings import ServiceSettings
 
 LINGER_DIRECTORY: Final = Path("/var/lib/systemd/linger")  # logind touches a user's file at each `enable-linger`.
 PAM_MOUNT_FILE: Final = Path("/etc/security/pam_mount.conf.xml")
@@ -77,13 +77,13 @@ def is_needed(data: Path) -> bool:
     settings = settings_for(data)
     if settings is None or strict_token(data) is None or not _can_linger(settings):
         return False
-    from p2pmods.cli.service.managers import Systemd  # Imported late, because it is slow to load.
+    from p2pmods.cli.installer.service.managers import Systemd  # Imported late, because it is slow to load.
 
     return Systemd().installed() is not None
 
 
 def _can_linger(settings: ServiceSettings) -> bool:
-    from p2pmods.cli.service.managers import Systemd, manager_of
+    from p2pmods.cli.installer.service.managers import Systemd, manager_of
 
     return isinstance(manager_of(settings), Systemd) and not _is_home_unlocked_at_login()
 
@@ -159,6 +159,6 @@ def _user() -> str:
 
 def _loginctl(verb: str, *options: str) -> str:
     """Run `loginctl` for this user. Without a name, it would act on the owner of the session, even after `sudo`."""
-    from p2pmods.cli.service.managers import run_checked
+    from p2pmods.cli.installer.service.managers import run_checked
 
     return run_checked("loginctl", verb, _user(), "--no-ask-password", *options)

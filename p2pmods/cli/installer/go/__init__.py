@@ -1,0 +1,1 @@
+"""Go's settings. `editor.py` makes every change to GOPROXY and the private lists, and the others explain them."""
