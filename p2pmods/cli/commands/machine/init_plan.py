@@ -1,4 +1,4 @@
-"""Decide what `p2pmods init` and `p2pmods join` must change on this machine, and describe it. Nothing is changed."""
+"""Decide what a setup command must change on this machine, and describe it. Nothing is changed."""
 
 from __future__ import annotations
 
