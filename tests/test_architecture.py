@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 PACKAGES = {
     "cli": [""],
     "node": ["", "api", "control"],
-    "builds": ["", "replication", "projects", "buildcache"],
+    "builds": ["", "replication", "sessions", "projects", "buildcache"],
     "proxy": ["", "sharing", "fetch", "maintenance", "ingest", "alarms"],
     "mesh": [
         "team",

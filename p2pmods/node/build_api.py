@@ -15,7 +15,7 @@ from p2pmods.base.httpd.browser_guard import allowed_hosts
 from p2pmods.base.httpd.certificate import ServerCertificate
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.util.addresses import join_host_port
-from p2pmods.builds.projects.build_watcher import BuildWatcher
+from p2pmods.builds.sessions.build_watcher import BuildWatcher
 from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.tokens import tokens_path

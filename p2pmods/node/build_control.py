@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods.builds.projects.go_sessions import GoSessions
+from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.node.control.get_and_check import FileCommands
 from p2pmods.node.control.importing import Importer
 from p2pmods.node.control.publishing import Publisher

@@ -12,7 +12,7 @@ import trio
 
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.concurrency.foreground import Foreground
-from p2pmods.builds.projects.sessions import SessionRegistry
+from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.config.privacy import Privacy

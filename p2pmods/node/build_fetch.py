@@ -25,7 +25,7 @@ from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.proxy.fetch.recent_failures import RecentFailures
-from p2pmods.proxy.fetch.sources import Peers, Sources
+from p2pmods.proxy.fetch.search import Peers, Sources
 from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
 from p2pmods.proxy.fetch.version_cooldown import Cooldown
 from p2pmods.proxy.fetch.version_lists import VersionLists

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from p2pmods.base.reports.projects import ReplicationReport
-    from p2pmods.builds.projects.build_watcher import BuildWatcher
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.builds.replication.keeper import Keeper
     from p2pmods.builds.replication.replicator import Replicator
     from p2pmods.builds.replication.seed_queue import SeedQueue
+    from p2pmods.builds.sessions.build_watcher import BuildWatcher
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts

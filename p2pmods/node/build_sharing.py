@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.problems import Problem
 from p2pmods.builds.buildcache.service import BuildCache
-from p2pmods.builds.projects.build_processes import caches_in_use
 from p2pmods.builds.projects.location import UNKNOWN
 from p2pmods.builds.replication.audience import Audience
+from p2pmods.builds.sessions.build_processes import caches_in_use
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner

@@ -17,7 +17,7 @@ from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.status import StatusReport
-    from p2pmods.builds.projects.go_sessions import GoSessions
+    from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.node.api.share import Share
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts

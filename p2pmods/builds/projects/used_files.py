@@ -11,7 +11,7 @@ import math
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import structlog
 import trio
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.builds.projects.sessions import Session
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.module_cache import ModuleCache
 
@@ -61,6 +60,15 @@ class Caller:
 def _interned(caller: Caller) -> Caller:
     """Return one object for all equal callers, because each used file keeps its caller in memory."""
     return caller
+
+
+class Session(Protocol):
+    """What this module needs to know about a command. `p2pmods.builds.sessions` provides it."""
+
+    directory: str
+    private: tuple[PrivateLists, ...]
+    location: Location
+    has_ended: bool
 
 
 class UsedFiles:

@@ -20,7 +20,7 @@ import structlog
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.httpd.message import Response, text
 from p2pmods.base.system.file_watch import Reloading
-from p2pmods.builds.projects.sessions import Access
+from p2pmods.builds.sessions.session import Access
 from p2pmods.config.tokens import API_TOKEN_NAME, PREFIX, hash_secret, read_tokens
 from p2pmods.node.api.module_proxy_responses import NO_STORE
 

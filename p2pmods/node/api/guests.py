@@ -18,7 +18,7 @@ from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.base.httpd.browser_guard import decode_path
 from p2pmods.base.httpd.message import FileBody, Response, text
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.go_sessions import may_be_go
+from p2pmods.builds.sessions.go_sessions import may_be_go
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.info import format_info, synthesize_info
 from p2pmods.go.gomod.modfile import parse_go_mod

@@ -12,7 +12,7 @@ from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.base.httpd.message import prerender
-from p2pmods.builds.projects.go_sessions import obstacle_advice
+from p2pmods.builds.sessions.go_sessions import obstacle_advice
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node.api.module_proxy_responses import (
     failure_response,
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.base.httpd.message import Response
-    from p2pmods.builds.projects.client_process import Obstacle
-    from p2pmods.builds.projects.sessions import Access, Session
     from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.sessions.client_process import Obstacle
+    from p2pmods.builds.sessions.session import Access, Session
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.alarms.raising import UnprovenDeliveries
     from p2pmods.proxy.fetch.fetcher import Fetcher

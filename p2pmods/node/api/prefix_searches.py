@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractContextManager
 
-    from p2pmods.builds.projects.sessions import Access, Session
+    from p2pmods.builds.sessions.session import Access, Session
     from p2pmods.config.privacy import Privacy
     from p2pmods.sources.upstream.prefix_search import FindCopy
 

@@ -56,7 +56,7 @@ from p2pmods.store.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
-    from p2pmods.builds.projects.sessions import Access
+    from p2pmods.builds.sessions.session import Access
     from p2pmods.config.privacy import Privacy
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.node.api.sumdb import SumdbApi

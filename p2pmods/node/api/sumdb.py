@@ -24,7 +24,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskTile, TileBytes
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FetchFailed, failure_verdict
 
 if TYPE_CHECKING:
-    from p2pmods.builds.projects.sessions import Access
+    from p2pmods.builds.sessions.session import Access
     from p2pmods.config.privacy import Privacy
     from p2pmods.node.api.routes import SumdbRoute
     from p2pmods.proxy.fetch.recent_failures import RecentFailures

@@ -1,6 +1,6 @@
 """Finds the module files and version lists that clients request.
 
-Open `fetcher.py` first: it defines the order in which the sources of a file are tried. `sources.py` implements each
+Open `fetcher.py` first: it defines the order in which the sources of a file are tried. `search.py` implements each
 source, with the help of `peers/` for those that are other nodes. Whatever arrives is verified and stored by
 `p2pmods.proxy.ingest`.
 

@@ -11,7 +11,7 @@ when the previous one has failed, has nothing to offer or has used up its head s
    and then the copies that teammates keep for each other.
 3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
    the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
-   `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
+   `search.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
 
 Peers get a head start, not a monopoly: if they keep clients waiting, `teammates` and `home` run the two sources
 that follow them in parallel (see `peers/head_start.py`).
@@ -56,7 +56,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
-from p2pmods.proxy.fetch.sources import Search, Sources
+from p2pmods.proxy.fetch.search import Search, Sources
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
     CachedOnlyMiss,

@@ -1,6 +1,6 @@
 """The timeouts and limits for finding files and for the policy check. Times are in seconds.
 
-`p2pmods.proxy.fetch.sources` explains homes, leases and providers, and `p2pmods.proxy.fetch.upstream_block_check`
+`p2pmods.proxy.fetch.search` explains homes, leases and providers, and `p2pmods.proxy.fetch.upstream_block_check`
 verdicts and probes.
 """
 

@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
-    from p2pmods.proxy.fetch.sources import Sources
+    from p2pmods.proxy.fetch.search import Sources
     from p2pmods.store.trust.evidence import Source
 
     UpstreamQuery = Callable[[], Awaitable[tuple[bytes, Source]]]

@@ -14,7 +14,7 @@ import pytest
 from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.system import programs
 from p2pmods.base.system.programs import find_git, invocation, look_path
-from p2pmods.builds.projects.client_process import is_alive
+from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.cli.commands.building.run_child import NoSuchProgram, execute, find_program
 from p2pmods.go.gocmd.run_go import find_go
 from tests.polling import wait_until_sync

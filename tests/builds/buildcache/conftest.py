@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.builds.buildcache.service import BuildCache
-from p2pmods.builds.projects.build_processes import BuildScanner
+from p2pmods.builds.sessions.build_processes import BuildScanner
 from tests.builds.buildcache.team import NodeActivity, Team
 from tests.world import open_cluster
 

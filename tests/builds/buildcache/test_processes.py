@@ -13,8 +13,8 @@ import psutil
 import pytest
 
 from p2pmods.base.system.files import network_file_system_type
-from p2pmods.builds.projects.build_processes import BuildScanner, caches_in_use
-from p2pmods.builds.projects.client_process import find_process_using_token, is_alive, parent_editor
+from p2pmods.builds.sessions.build_processes import BuildScanner, caches_in_use
+from p2pmods.builds.sessions.client_process import find_process_using_token, is_alive, parent_editor
 from tests.polling import wait_until_sync
 
 pytestmark = pytest.mark.posix("fork and exec")

@@ -12,8 +12,8 @@ from p2pmods.builds.projects import used_files
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.registry import BuildSettings, Needs, Projects
-from p2pmods.builds.projects.sessions import Session
 from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.builds.sessions.session import Session
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns

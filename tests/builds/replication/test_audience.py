@@ -20,11 +20,11 @@ from p2pmods.builds.projects import follower
 from p2pmods.builds.projects.inventory import KeptFile
 from p2pmods.builds.projects.location import locate, module_paths
 from p2pmods.builds.projects.registry import BuildSettings, Needs, Projects
-from p2pmods.builds.projects.sessions import Session
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.builds.projects.working_tree import needs_of
 from p2pmods.builds.replication.extras import Extras
 from p2pmods.builds.replication.plan import Planner, Role, TeamView
+from p2pmods.builds.sessions.session import Session
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.arguments import GoCommand

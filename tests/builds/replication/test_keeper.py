@@ -181,7 +181,7 @@ async def test_downloads_wait_for_a_build(world, cluster, monkeypatch):
         return not finished.is_set()
 
     finished = trio.Event()
-    monkeypatch.setattr("p2pmods.builds.projects.build_watcher.BuildWatcher.is_compiling", property(is_compiling))
+    monkeypatch.setattr("p2pmods.builds.sessions.build_watcher.BuildWatcher.is_compiling", property(is_compiling))
     node = await cluster.start("ann", replicate="own")
     await add_project(world, node, WIDGET)
     checks.clear()

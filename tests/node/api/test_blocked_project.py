@@ -7,8 +7,8 @@ import threading
 import pytest
 import trio
 
-from p2pmods.builds.projects import go_sessions
 from p2pmods.builds.projects.limits import SessionLimits
+from p2pmods.builds.sessions import go_sessions
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.project import GoFiles
 from tests.node.api.test_go_sessions import WRONG_GO_SUM, commands, on_linux, project, request_as_process

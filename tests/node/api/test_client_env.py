@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from p2pmods.builds.projects.limits import SessionLimits
-from p2pmods.builds.projects.sessions import SessionRegistry
+from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment

@@ -17,8 +17,8 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.wait import WebDriverWait
 
 from p2pmods.builds.buildcache.service import BuildCache
-from p2pmods.builds.projects.go_sessions import GoSessions
-from p2pmods.builds.projects.session_stats import SessionStats
+from p2pmods.builds.sessions.go_sessions import GoSessions
+from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.team.report import TeamView

@@ -15,8 +15,8 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.builds.projects import client_process, go_sessions
 from p2pmods.builds.projects.limits import SessionLimits
+from p2pmods.builds.sessions import client_process, go_sessions
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults
 from tests.mesh.transfer.test_by_hash import start_pair

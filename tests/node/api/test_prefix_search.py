@@ -71,7 +71,7 @@ async def test_go_get_of_a_mirrored_module_never_tries_version_control(world, vc
 async def test_go_mod_tidy_does_not_wait_for_version_control(world, vcs_attempts, monkeypatch, client, separator):
     publish(world.upstream, PARENT)
     if client == "unidentified":
-        monkeypatch.setattr("p2pmods.builds.projects.go_sessions.read_go_command", lambda *_: None)
+        monkeypatch.setattr("p2pmods.builds.sessions.go_sessions.read_go_command", lambda *_: None)
         monkeypatch.setattr(prefix_search, "BURST_WINDOW", 600)
     if client == "with fallback":
         monkeypatch.setattr(prefix_search, "AMBIGUOUS_TIMEOUT", 600)

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import Refused
-from p2pmods.builds.projects import go_sessions
+from p2pmods.builds.sessions import go_sessions
 from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node.api.module_proxy_responses import refusal_zip

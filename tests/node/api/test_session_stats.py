@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.builds.projects import session_stats
-from p2pmods.builds.projects.session_stats import SessionStats
+from p2pmods.builds.sessions import session_stats
+from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.store.trust.evidence import SourceKind

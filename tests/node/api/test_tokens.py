@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.builds.projects.limits import SessionLimits
-from p2pmods.builds.projects.sessions import SessionRegistry
+from p2pmods.builds.sessions.session import SessionRegistry
 
 
 @pytest.mark.parametrize(

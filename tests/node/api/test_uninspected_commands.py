@@ -13,7 +13,7 @@ import psutil
 import pytest
 import trio
 
-from p2pmods.builds.projects import client_process
+from p2pmods.builds.sessions import client_process
 from p2pmods.cli.doctor import running_programs
 from tests.cli.runner import p2pmods
 from tests.node.api.test_go_sessions import go, project

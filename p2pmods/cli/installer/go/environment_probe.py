@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.httpd.socket_table import SocketAddress, SocketEndpoints
 from p2pmods.base.system.programs import invocation
-from p2pmods.builds.projects.client_process import GoProcesses, read_go_command
+from p2pmods.builds.sessions.client_process import GoProcesses, read_go_command
 from p2pmods.go.gocmd.run_go import GO_TIMEOUT, find_real_go
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import trio
 from p2pmods.base.concurrency.request_context import offline_command
 from p2pmods.base.errors import printable
 from p2pmods.base.httpd.message import Response
-from p2pmods.builds.projects.sessions import Access
+from p2pmods.builds.sessions.session import Access
 from p2pmods.node.api.module_proxy_responses import NO_STORE
 from p2pmods.node.control.get_and_check import parse_file_key
 from p2pmods.node.control.importing import ImportJob
@@ -22,7 +22,7 @@ from p2pmods.sources.upstream.proxy.client_env import parse_environ
 if TYPE_CHECKING:
     from p2pmods.base.reports.modules import ImportPlanReport, ImportReport, LocationsReport, ProveReport
     from p2pmods.base.reports.sessions import CompiledCounts
-    from p2pmods.builds.projects.sessions import Session
+    from p2pmods.builds.sessions.session import Session
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.api.endpoints.services import NodeServices
 

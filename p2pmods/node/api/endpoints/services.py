@@ -9,10 +9,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from p2pmods.builds.buildcache.service import BuildCache
-    from p2pmods.builds.projects.build_watcher import BuildWatcher
-    from p2pmods.builds.projects.go_sessions import GoSessions
     from p2pmods.builds.projects.registry import Projects
-    from p2pmods.builds.projects.sessions import Access, SessionRegistry
+    from p2pmods.builds.sessions.build_watcher import BuildWatcher
+    from p2pmods.builds.sessions.go_sessions import GoSessions
+    from p2pmods.builds.sessions.session import Access, SessionRegistry
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.go.gomod.module import FileKey

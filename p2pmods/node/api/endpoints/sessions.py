@@ -29,7 +29,7 @@ if TYPE_CHECKING:
         ServedReport,
         SessionReport,
     )
-    from p2pmods.builds.projects.sessions import Session
+    from p2pmods.builds.sessions.session import Session
     from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.node.api.endpoints.services import NodeServices
 

@@ -30,7 +30,11 @@ from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import P2pmodsError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.client_process import (
+from p2pmods.builds.projects.location import locate
+from p2pmods.builds.projects.project_read_threads import ProjectReader
+from p2pmods.builds.projects.registry import BuildSettings, Needs
+from p2pmods.builds.projects.working_tree import needs_of
+from p2pmods.builds.sessions.client_process import (
     GoProcesses,
     Obstacle,
     find_process_using_token,
@@ -42,12 +46,8 @@ from p2pmods.builds.projects.client_process import (
     read_environment,
     read_go_command,
 )
-from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.project_read_threads import ProjectReader
-from p2pmods.builds.projects.registry import BuildSettings, Needs
-from p2pmods.builds.projects.session_stats import SessionStats
-from p2pmods.builds.projects.sessions import Access, Session
-from p2pmods.builds.projects.working_tree import needs_of
+from p2pmods.builds.sessions.session import Access, Session
+from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.config.private_lists import lists_from_go_env, shell_lists
 from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.go.gocmd.build_mode import BuildMode
@@ -75,8 +75,8 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import UninspectedReport
     from p2pmods.builds.projects.limits import SessionLimits
     from p2pmods.builds.projects.registry import Projects
-    from p2pmods.builds.projects.sessions import SessionRegistry
     from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.sessions.session import SessionRegistry
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.private_lists import PrivateLists

@@ -15,7 +15,8 @@ import trio
 
 from p2pmods.builds.buildcache.eligibility import find_tools, is_stock_toolchain, untrusted_reason
 from p2pmods.builds.buildcache.go_build_query import RECOMPILE_MARKER, compiles
-from p2pmods.builds.projects.client_process import (
+from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
+from p2pmods.builds.sessions.client_process import (
     PROCESS_ERRORS,
     go_executable,
     is_alive,
@@ -23,7 +24,6 @@ from p2pmods.builds.projects.client_process import (
     process_name,
     read_go_command,
 )
-from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:

@@ -26,10 +26,10 @@ from p2pmods.base.errors import StoreError, UserError, leaf_exceptions
 from p2pmods.builds.buildcache.command_history import Period
 from p2pmods.builds.buildcache.go_build_query import NoCache, NotShared, describe_build
 from p2pmods.builds.buildcache.service import BuildProcess
-from p2pmods.builds.projects.build_processes import BuildScanner, temporary_directory, wait_for_exit
-from p2pmods.builds.projects.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
-from p2pmods.builds.projects.client_process import is_alive
-from p2pmods.builds.projects.sessions import TOKEN_PREFIX
+from p2pmods.builds.sessions.build_processes import BuildScanner, temporary_directory, wait_for_exit
+from p2pmods.builds.sessions.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
+from p2pmods.builds.sessions.client_process import is_alive
+from p2pmods.builds.sessions.session import TOKEN_PREFIX
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.settings import GoSettings
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.sessions import CompiledCounts
     from p2pmods.builds.buildcache.go_build_query import Build
     from p2pmods.builds.buildcache.service import BuildCache
-    from p2pmods.builds.projects.build_processes import RunningBuild
-    from p2pmods.builds.projects.go_sessions import GoSessions
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.sessions.build_processes import RunningBuild
+    from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.self_address import SelfAddresses
 

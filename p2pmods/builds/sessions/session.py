@@ -23,15 +23,15 @@ import trio
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import HashMismatch
 from p2pmods.builds.projects.location import UNKNOWN, Location
-from p2pmods.builds.projects.session_stats import SessionStats
+from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.builds.projects.client_process import Obstacle
     from p2pmods.builds.projects.limits import SessionLimits
+    from p2pmods.builds.sessions.client_process import Obstacle
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import FileKey

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from p2pmods.builds.projects import build_processes
+from p2pmods.builds.sessions import build_processes
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import QUICK
 from tests.node.api.test_go_sessions import go, project
