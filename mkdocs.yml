@@ -25,6 +25,8 @@ nav:
       - reference/commands.md
       - reference/settings.md
       - reference/interfaces.md
+      - reference/membership.md
+      - reference/upgrading.md
 not_in_nav: |
   /index.md
   /CHANGELOG.md
