@@ -228,6 +228,20 @@ class Privacy:
             commands = [lists.narrowed() for lists in self.sessions()]
         return is_toolchain(path) or not self._is_listed("no_sumdb", path, only=commands)
 
+    def honors(self, project_lists: Iterable[PrivateLists], path: str) -> bool:
+        """Return whether `path` is sent nowhere that a project's lists forbid, so that background work may use it.
+
+        The node remembers those lists, but a later command in another project may have overruled them.
+        """
+        return not any(
+            self.may_tell_peers(path)
+            or (lists.no_proxy.matches(path) and self.may_ask_proxy(path))
+            or (lists.no_sumdb.matches(path) and self.may_ask_sumdb(path))
+            or (lists.is_explicit and self.owner(path) is not None)
+            for lists in project_lists
+            if lists.hides(path)
+        )
+
     def private_for_client(self, client_lists: Sequence[PrivateLists]) -> PathMatcher:
         """Return a matcher for the paths that are private for a client whose environment has `client_lists`.
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import math
 from contextvars import ContextVar
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -61,6 +62,22 @@ class GuestBudget:
         return self.bytes >= self.max_bytes or self.requests > self.max_requests
 
 
+class FetchPurpose(IntEnum):
+    """Why the node does a piece of work. Each purpose allows less than the one before it."""
+
+    COMMAND = 0  # A trusted client has asked for it.
+    UNSOLICITED = 1  # It is a guess or a stranger's choice, so it must not run version control.
+    BACKGROUND = 2  # Nobody is at the terminal, so it must not run a command for credentials either.
+
+    @property
+    def may_use_vcs(self) -> bool:
+        return self is FetchPurpose.COMMAND
+
+    @property
+    def may_prompt(self) -> bool:
+        return self is not FetchPurpose.BACKGROUND
+
+
 class RequestContext(NamedTuple):
     """The properties of the request that a task is working for.
 
@@ -72,9 +89,7 @@ class RequestContext(NamedTuple):
     # The trio time of the command's first request. An outage that was seen earlier must not make the command fail.
     started_at: float = math.inf
     uses_reserve: bool = False  # files are stored even if the disk is low on space; see `store/free_space.py`
-    may_use_vcs: bool = True  # false for a client that must not make the node run version control
-    may_prompt: bool = True  # false if no command may be run for credentials, because it might ask the user
-    is_last_resort: bool = False  # the other sources have failed; see `last_resort`
+    purpose: FetchPurpose = FetchPurpose.COMMAND
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
     command: CommandRequest | None = None  # set if the private patterns of the requesting command are known
@@ -95,9 +110,9 @@ class RequestContext(NamedTuple):
         "access denied". The same goes for a client that may not use version control, and for a command whose
         private patterns treat the module differently. Guests share work only with each other.
         """
-        rights = None if path is None else (self.client_env_for(path), self.may_use_vcs)
+        rights = None if path is None else (self.client_env_for(path), self.purpose)
         privacy = None if self.command is None else self.command.sharing_key
-        return self.is_offline, self.fail_fast_timeout, self.may_prompt, rights, privacy, self.guests
+        return self.is_offline, self.fail_fast_timeout, self.purpose.may_prompt, rights, privacy, self.guests
 
 
 _DEFAULT: Final = RequestContext()
@@ -150,19 +165,10 @@ def is_for_guest() -> bool:
     return _current.get().guests is not None
 
 
-def version_control(*, is_allowed: bool) -> AbstractContextManager[None]:
-    """Set whether this block, and the tasks started in it, may download from version control."""
-    return using_context(_current.get()._replace(may_use_vcs=is_allowed))
-
-
-def unattended() -> AbstractContextManager[None]:
-    """Keep this block, and the tasks started in it, from running version control or a credential command."""
-    return using_context(_current.get()._replace(may_use_vcs=False, may_prompt=False))
-
-
-def last_resort() -> AbstractContextManager[None]:
-    """Let this block, and the tasks started in it, download zips from teammates whose batteries are low."""
-    return using_context(_current.get()._replace(is_last_resort=True))
+def working_for(purpose: FetchPurpose) -> AbstractContextManager[None]:
+    """Restrict this block, and the tasks started in it, to `purpose`. A stricter purpose of the caller stays."""
+    context = _current.get()
+    return using_context(context._replace(purpose=purpose) if purpose > context.purpose else context)
 
 
 def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:

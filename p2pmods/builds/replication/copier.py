@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
-from p2pmods.base.concurrency.request_context import unattended
+from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import PeerError, SourceError, StoreError, SumdbError, describe_error
 from p2pmods.go.gomod.module import FileKey, FileKind
@@ -23,6 +23,7 @@ from p2pmods.mesh.all_meshes import directories
 from p2pmods.mesh.transfer.by_hash import requests_for
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.replication_queue import QueuedVersion
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
 from p2pmods.proxy.ingest.spool import Spool
@@ -134,7 +135,7 @@ class Copier:
                     return
 
     async def _attempt(self, module: ModuleVersion, copy: Callable[[], Awaitable[None]]) -> bool:
-        with error_boundary("replication", module=str(module)), unattended():
+        with error_boundary("replication", module=str(module)), working_for(FetchPurpose.BACKGROUND):
             try:
                 with trio.fail_after(self._limits.copy_timeout):
                     await copy()
@@ -152,7 +153,7 @@ class Copier:
                 await self._copy_private(mesh, need)
             elif self._fetcher.local_files.is_held(key):
                 with suppress(FetchFailed):  # This links it from Go's module cache.
-                    await self._fetcher.get(key, cached_only=True)
+                    await self._fetcher.get(FetchRequest(key, cached_only=True))
             else:
                 public.append(need)
         if public:

@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import trio
 
 from p2pmods.base.concurrency.backoff import Backoff
-from p2pmods.base.concurrency.request_context import unattended
+from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
-from p2pmods.builds.replication.extras import is_hidden
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.semver import sort_key
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.store.eviction_and_withdrawal import Demand
 
@@ -202,7 +202,7 @@ class Keeper:
             unused = _unused_paths(project) if new else set()
             for need in sorted(new, key=lambda need: (need.is_zip, need)):
                 is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
-                is_allowed = not is_hidden(need.path, project.settings.private, self._privacy)
+                is_allowed = self._privacy.honors(project.settings.private, need.path)
                 if is_wanted and is_allowed and not self._inventory.is_refused(need.name):
                     missing[need] = need.is_zip and need.path in unused
             required |= missing.keys() & project.build
@@ -248,7 +248,7 @@ class Keeper:
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
-            with unattended():
+            with working_for(FetchPurpose.BACKGROUND):
                 size = await self._fetch(key, missing[key].h1, may_copy=not is_unlisted)
             if demand in self._allowance:
                 self._allowance[demand] -= size
@@ -275,7 +275,7 @@ class Keeper:
                 return self._inventory.pinned_size(key, h1) or 0
             if key.kind is FileKind.ZIP:
                 await self._copier.copy_own_zip(key)
-        return (await self._fetcher.get(key, h1=h1 or None)).size
+        return (await self._fetcher.get(FetchRequest(key, h1=h1 or None))).size
 
 
 def _unused_paths(project: KnownProject) -> set[str]:

@@ -9,7 +9,6 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.builds.replication.audience import Audience
-from p2pmods.builds.replication.extras import is_hidden
 from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
 from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED
 from p2pmods.protocol.replication.needs import MAX_LINE, MAX_NEEDS, Need
@@ -180,8 +179,8 @@ class Planner:
         sets = {PUBLISHED: self._published(team)}
         partial_ids = set()
         for project, needs in shared:
-            hides = cache(partial(is_hidden, private=project.settings.private, privacy=self.privacy))
-            entries = {need: entry for need in needs if (entry := entry_for(need)) and not hides(need.path)}
+            is_allowed = cache(partial(self.privacy.honors, project.settings.private))
+            entries = {need: entry for need in needs if (entry := entry_for(need)) and is_allowed(need.path)}
             sets[project.id] = ProjectSet.of(entries.values())
             if not all(need in entries and entries[need].size for need in project.build):
                 partial_ids.add(project.id)

@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.node.api.public_modules import PublicModulesApi
     from p2pmods.node.api.publishing import PublishApi
-    from p2pmods.node.api.routes import Route
     from p2pmods.node.api.sumdb import SumdbApi
 
 MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in JSON
@@ -178,46 +177,35 @@ class App:
             return text(404, str(error), [CACHE_ONE_MINUTE])
         cached_only = cached_only or request.headers.get("disable-module-fetch", "").lower() == "true"
         access = await self._go_sessions.identify(request, access, lambda: self._module_proxy.is_final(route))
-        with (
-            self._foreground,
-            access.waiting(),
-            access.pending_request(describe_route(route)),
-        ):
-            return await self._dispatch(route, request, access, path, cached_only=cached_only)
-
-    async def _dispatch(
-        self, route: Route, request: Request, access: Access, path: str, *, cached_only: bool
-    ) -> Response:
         falls_back = partial(self._go_sessions.falls_back, request, access, is_marked=bool(_MARK.match(request.path)))
-        match route:
-            case NodeRoute():
+        with self._foreground, access.waiting(), access.pending_request(describe_route(route)):
+            if isinstance(route, NodeRoute):
                 return text(404, "not found")
-            case _ if access.is_public_only:
+            if access.is_public_only:
                 return await self._public_modules.respond(
                     route, access, cached_only=cached_only, client=request.client, target=path, falls_back=falls_back
                 )
-            case SumdbRoute():
+            if isinstance(route, SumdbRoute):
                 return await self._sumdb.respond(route, access, cached_only=cached_only)
-            case _ if withhold_parent_probe(route, access, self._privacy):
+            if withhold_parent_probe(route, access, self._privacy):
                 return text(404, "not looked up, because the requested package is private", [NO_STORE])
-            case _:
-                if not (access.is_provisional or access.is_remote):
-                    self._privacy.record_request(module_path(route), has_known_patterns=access.private is not None)
-                searches = self._searches
-                proxy = self._module_proxy
-                with (
-                    self._privacy.serving(module_path(route), access.private),
-                    searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
-                ):
-                    return await self._module_proxy.respond(
-                        route,
-                        access,
-                        cached_only=cached_only,
-                        client=request.client,
-                        target=path,
-                        import_paths=searches.targets(access.session),
-                        falls_back=falls_back,
-                    )
+            if not (access.is_provisional or access.is_remote):
+                self._privacy.record_request(module_path(route), has_known_patterns=access.private is not None)
+            searches = self._searches
+            proxy = self._module_proxy
+            with (
+                self._privacy.serving(module_path(route), access.private),
+                searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
+            ):
+                return await self._module_proxy.respond(
+                    route,
+                    access,
+                    cached_only=cached_only,
+                    client=request.client,
+                    target=path,
+                    import_paths=searches.targets(access.session),
+                    falls_back=falls_back,
+                )
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its prefixes."""

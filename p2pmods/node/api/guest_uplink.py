@@ -14,7 +14,7 @@ import trio
 
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.race import Attempt, race
-from p2pmods.base.concurrency.request_context import GuestBudget, RequestContext
+from p2pmods.base.concurrency.request_context import FetchPurpose, GuestBudget, RequestContext
 from p2pmods.base.concurrency.waiting_clients import as_waiting_client
 from p2pmods.base.errors import NotFound, StoreError
 from p2pmods.config.network_policy import Purpose
@@ -86,7 +86,7 @@ class GuestUplink:
     def as_guest(self) -> AbstractContextManager[None]:
         """Return the context in which to work for a waiting guest."""
         return as_waiting_client(
-            RequestContext(may_use_vcs=False, guests=self.budget, started_at=trio.current_time())
+            RequestContext(purpose=FetchPurpose.UNSOLICITED, guests=self.budget, started_at=trio.current_time())
         )
 
     @contextmanager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -12,9 +13,10 @@ from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.base.httpd.message import prerender
-from p2pmods.builds.sessions.go_sessions import obstacle_advice
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node.api.module_proxy_responses import (
+    Circumstances,
+    explain_failure,
     failure_response,
     file_response,
     listing_response,
@@ -25,6 +27,7 @@ from p2pmods.node.api.response_cache import CachedResponse, ResponseCache
 from p2pmods.node.api.routes import FileRoute, ListRoute, QueryRoute, module_path
 from p2pmods.proxy.fetch.cache_contents import final_file_nowait
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.fetch.version_lists import list_name, query_name
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
@@ -35,9 +38,9 @@ if TYPE_CHECKING:
 
     from p2pmods.base.httpd.message import Response
     from p2pmods.builds.projects.used_files import UsedFiles
-    from p2pmods.builds.sessions.client_process import Obstacle
     from p2pmods.builds.sessions.session import Access, Session
     from p2pmods.config.privacy import Privacy
+    from p2pmods.node.api.prefix_searches import ModuleRoute
     from p2pmods.proxy.alarms.raising import UnprovenDeliveries
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
@@ -47,6 +50,8 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.proxy.ingest.write_behind import WriteBehind
     from p2pmods.store.store import Store
+
+    FallsBack = Callable[[], Awaitable[bool]] | None
 
 GO_MOD_TIMEOUT: Final = 1.0  # seconds for which a response waits for a go.mod that was not requested
 
@@ -114,7 +119,7 @@ class ModuleProxyApi:
 
     async def respond(
         self,
-        route: FileRoute | ListRoute | QueryRoute,
+        route: ModuleRoute,
         access: Access,
         *,
         cached_only: bool,
@@ -123,7 +128,7 @@ class ModuleProxyApi:
         import_paths: Collection[str] = (),
         plan: PrefetchPlan | None = None,
         recorded_h1: str | None = None,
-        falls_back: Callable[[], Awaitable[bool]] | None = None,
+        falls_back: FallsBack = None,
     ) -> Response:
         """Respond to a module proxy request. Errors from sources and from the store become error responses.
 
@@ -133,67 +138,67 @@ class ModuleProxyApi:
         try its next proxy after a 403, and so needs a `refusal_zip`.
         """
         try:
-            return await self._respond(route, access, cached_only, client, target, plan, recorded_h1)
+            if not isinstance(route, FileRoute):
+                return await self._listing(route, access, cached_only=cached_only)
+            get = partial(self._get, route.key, access.session, plan, recorded_h1, cached_only=cached_only)
+            result, pinned = await get()
+            await self._add_go_mod(result, access)
+            try:
+                response = self._file_response(result, target)
+            except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
+                result, pinned = await get()
+                response = self._file_response(result, target)
+            if not is_for_guest():
+                self._record_served(result, access, client, pinned=pinned, cached_only=cached_only)
         except FetchFailed as failure:
-            may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
-                access.strict or may_be_probe(failure.name)
-            )
-            asks_peers = may_be_probe(failure.name) and not (cached_only or access.is_public_only)
-            is_package = may_be_package and await self.is_package_path(route, cached_only=not asks_peers)
-            self._failures.annotate(failure.name, import_paths, is_package=is_package and may_be_probe(failure.name))
-            if access.strict and is_package:
-                return failure_response(failure, strict=False)
-            is_probe = bool(import_paths) and failure.name.endswith(".info")
-            if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_package_path(route):
-                return failure_response(failure, strict=access.strict)  # `go` may have the module in its own cache.
-            failure = failure if access.is_public_only else self._with_ci_value_advice(route, failure)
-            failure = self._with_obstacle(route, access.obstacle, failure)
-            if not cached_only:
-                self._failures.count(failure)
-            is_reported = False
-            if access.session is not None:
-                is_reported = access.session.record_failure(failure)
-            elif access.is_remote:
-                failure = _with_remote_advice(failure)
-            elif isinstance(route, FileRoute) and not cached_only:
-                failure = self._fetcher.with_run_advice(route.key, failure)
-                # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
-                if failure.advice:
-                    self._failures.add(failure)
-            is_zip = isinstance(route, FileRoute) and route.key.kind is FileKind.ZIP
-            return (
-                refusal_zip(failure)
-                if is_zip and failure.mark is not None and falls_back is not None and await falls_back()
-                else failure_response(failure, strict=access.strict, is_reported=is_reported)
-            )
+            if await self._is_expected(failure, route, access, import_paths, cached_only=cached_only):
+                return failure_response(failure, strict=False)  # `go` must go on to the parent paths.
+            return await self._failed(failure, route, access, falls_back, cached_only=cached_only)
         except StoreError as error:
             store_failure = FetchFailed(
                 target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]
             )
             self._failures.count(store_failure)
             return failure_response(store_failure, strict=access.strict)
+        return response
 
-    def _with_ci_value_advice(self, route: FileRoute | ListRoute | QueryRoute, failure: FetchFailed) -> FetchFailed:
-        """Say so if teammates were not asked because the job's CI value lacks the path."""
+    async def _is_expected(
+        self, failure: FetchFailed, route: ModuleRoute, access: Access, imports: Collection[str], *, cached_only: bool
+    ) -> bool:
+        """Return whether the request failed only because `go` has tried the path of a package as a module."""
+        is_probe = may_be_probe(failure.name)
+        may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (access.strict or is_probe)
+        asks_peers = is_probe and not (cached_only or access.is_public_only)
+        is_package = may_be_package and await self.is_package_path(route, cached_only=not asks_peers)
+        self._failures.annotate(failure.name, imports, is_package=is_package and is_probe)
+        if failure.verdict is FailureVerdict.NOT_FOUND and imports and failure.name.endswith(".info"):
+            return await self.is_package_path(route)  # `go` may have the module in its own cache.
+        return access.strict and is_package
+
+    async def _failed(
+        self, failure: FetchFailed, route: ModuleRoute, access: Access, falls_back: FallsBack, *, cached_only: bool
+    ) -> Response:
+        """Record a failure, and return the response for it."""
         path = module_path(route)
-        is_explained = failure.summary or failure.verdict is FailureVerdict.REFUSED
-        if is_explained or not self._privacy.shared.has_outdated_ci_value(path):
-            return failure
-        summary = "the team began to share this path after this job's CI value was created"
-        advice = "ask an administrator for a new CI value, which `p2pmods team invite --ci LABEL` prints"
-        return FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
+        key = route.key if isinstance(route, FileRoute) else None
+        is_unidentified = key is not None and access.session is None and not (access.is_remote or cached_only)
+        known = Circumstances(
+            access,
+            is_private=not self._privacy.counts_as_public(path),
+            has_outdated_ci_value=not access.is_public_only and self._privacy.shared.has_outdated_ci_value(path),
+            may_be_with_teammates=key is not None and is_unidentified and self._fetcher.may_be_with_teammates(key),
+        )
+        failure, response = explain_failure(failure, known)
+        if not cached_only:
+            self._failures.count(failure)
+        if access.session is not None and access.session.record_failure(failure):
+            response = failure_response(failure, strict=access.strict, is_reported=True)
+        if is_unidentified and failure.advice:  # After a `|` in GOPROXY, `go` prints only the next proxy's error.
+            self._failures.add(failure)
+        is_refused_zip = key is not None and key.kind is FileKind.ZIP and failure.mark is not None
+        return refusal_zip(failure) if is_refused_zip and falls_back is not None and await falls_back() else response
 
-    def _with_obstacle(
-        self, route: FileRoute | ListRoute | QueryRoute, obstacle: Obstacle | None, failure: FetchFailed
-    ) -> FetchFailed:
-        """Say so if a private module was requested without the command's credentials and patterns."""
-        is_explained = failure.summary or failure.mark is not None
-        if obstacle is None or is_explained or self._privacy.counts_as_public(module_path(route)):
-            return failure
-        summary = f"the node could not use this command's credentials, because it {obstacle.value}"
-        return FetchFailed(failure.name, failure.verdict, failure.tried, summary, obstacle_advice(obstacle))
-
-    async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute, *, cached_only: bool = True) -> bool:
+    async def is_package_path(self, route: ModuleRoute, *, cached_only: bool = True) -> bool:
         """Report whether the path is a directory inside an available module, and so probably not a module itself."""
         query: str | None
         match route:
@@ -209,34 +214,8 @@ class ModuleProxyApi:
         except (StoreError, ZipRefused, OSError):
             return False
 
-    async def _respond(
-        self,
-        route: FileRoute | ListRoute | QueryRoute,
-        access: Access,
-        cached_only: bool,
-        client: str,
-        target: str,
-        plan: PrefetchPlan | None,
-        recorded_h1: str | None,
-    ) -> Response:
+    async def _listing(self, route: ListRoute | QueryRoute, access: Access, *, cached_only: bool) -> Response:
         match route:
-            case FileRoute(key):
-                result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
-                await self._add_go_mod(result, access)
-                try:
-                    response = self._file_response(result, target)
-                except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
-                    result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
-                    response = self._file_response(result, target)
-                if is_for_guest():
-                    return response
-                self._failures.record_success(str(key))
-                self._record_served(result, access.session, client, pinned=pinned)
-                self._audit(result, access)
-                if not cached_only:
-                    self._record_use(result, access)
-                    self._check_tag(result, access)
-                return response
             case ListRoute(path):
                 listing = await self._list(path, access, cached_only=cached_only)
                 self._record_listing(access.session, list_name(path), listing)
@@ -274,9 +253,11 @@ class ModuleProxyApi:
         try:
             if cached_only or plan is None:
                 h1 = session.request_h1(key) if session else None
-                result = await self._fetcher.get(key, cached_only=cached_only, h1=h1)
+                result = await self._fetcher.get(FetchRequest(key, cached_only=cached_only, h1=h1))
             else:
-                result = await self._prefetcher.get(plan, key)
+                with self._prefetcher.requesting(plan, key):
+                    result = await self._fetcher.get(FetchRequest(key, h1=plan.request_h1(key)))
+                self._prefetcher.record_delivery(plan, result)
         except FetchFailed as failure:
             raise (failure if cached_only else await self._version_lists.explain_missing(key, failure)) from None
         if recorded_h1 not in (None, result.h1):
@@ -290,7 +271,11 @@ class ModuleProxyApi:
             refusal = Refused("go.sum", str(error))
             raise FetchFailed(str(result.key), FailureVerdict.REFUSED, [refusal], str(error)) from error
 
-    def _record_served(self, result: FetchResult, session: Session | None, client: str, *, pinned: bool) -> None:
+    def _record_served(
+        self, result: FetchResult, access: Access, client: str, *, pinned: bool, cached_only: bool
+    ) -> None:
+        session = access.session
+        self._failures.record_success(str(result.key))
         if session is not None:
             session.stats.record(result, pinned=pinned)
             if pinned and not result.proven:
@@ -301,6 +286,10 @@ class ModuleProxyApi:
         if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.count_served(result.source, result.size)
+        self._audit(result, access)
+        if not cached_only:
+            self._record_use(result, access)
+            self._check_tag(result, access)
 
     def _may_be_verified(self, path: str) -> bool:
         """Return false for a team's private module. Any other path may be private only while one command runs."""
@@ -332,7 +321,7 @@ class ModuleProxyApi:
             self._prefetcher.fetch_in_background(key)
         elif result.source in (SourceKind.VCS, SourceKind.UPSTREAM):
             with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):
-                self._used_files.record_file(access.session, await self._fetcher.get(key))
+                self._used_files.record_file(access.session, await self._fetcher.get(FetchRequest(key)))
 
     def _check_tag(self, result: FetchResult, access: Access) -> None:
         session = access.session
@@ -376,11 +365,3 @@ class ModuleProxyApi:
             self._failures.forget_old_answer(name)
         if session is not None:
             session.stats.record_listing(name, listing.withheld)
-
-
-def _with_remote_advice(failure: FetchFailed) -> FetchFailed:
-    """Replace the advice for a temporary failure, whose commands a client on another machine cannot run."""
-    if failure.verdict is not FailureVerdict.UNAVAILABLE or failure.summary:
-        return failure
-    advice = "try again, or ask the server's operator to check its log"
-    return FetchFailed(failure.name, failure.verdict, failure.tried, advice=advice)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import io
 import json
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.httpd.message import FileBody, Response, text
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.builds.sessions.go_sessions import obstacle_advice
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.sources.upstream.errors import UpstreamFailed
 
 if TYPE_CHECKING:
+    from p2pmods.builds.sessions.session import Access
     from p2pmods.proxy.fetch.version_lists import VersionResponse
 
 SOURCE_HEADER: Final = "P2pmods-Source"
@@ -62,6 +65,36 @@ def unshared(response: Response) -> Response:
 def unshared_bytes(prerendered: bytes) -> bytes:
     """Like `unshared`, for a serialized `file_response`."""
     return prerendered.replace(b"Cache-Control: public", b"Cache-Control: private", 1)
+
+
+class Circumstances(NamedTuple):
+    """What the node knows about a failed request besides the errors of its sources."""
+
+    access: Access
+    is_private: bool = False
+    has_outdated_ci_value: bool = False  # Teammates were not asked, because the job's CI value lacks the path.
+    may_be_with_teammates: bool = False  # They could be asked if the node knew the client's go.sum.
+
+
+def explain_failure(failure: FetchFailed, known: Circumstances) -> tuple[FetchFailed, Response]:
+    """Return the failure with the advice for this client, and the response that reports it. This has no effects."""
+    access = known.access
+    is_temporary = failure.verdict is FailureVerdict.UNAVAILABLE
+    summary = failure.summary
+    advice = ""
+    if not summary and known.has_outdated_ci_value and failure.verdict is not FailureVerdict.REFUSED:
+        summary = "the team began to share this path after this job's CI value was created"
+        advice = "ask an administrator for a new CI value, which `p2pmods team invite --ci LABEL` prints"
+    elif not summary and known.is_private and access.obstacle is not None and failure.mark is None:
+        summary = f"the node could not use this command's credentials, because it {access.obstacle.value}"
+        advice = obstacle_advice(access.obstacle)
+    elif not summary and is_temporary and access.is_remote:  # It cannot run commands on this machine.
+        advice = "try again, or ask the server's operator to check its log"
+    if is_temporary and known.may_be_with_teammates:
+        advice = f"build with `{suggest('run -- go build ./...')}` to request it from teammates by its go.sum hash"
+    if advice:
+        failure = FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
+    return failure, failure_response(failure, strict=access.strict)
 
 
 def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = False) -> Response:

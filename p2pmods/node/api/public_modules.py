@@ -25,7 +25,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import is_for_guest, offline_command, version_control
+from p2pmods.base.concurrency.request_context import (
+    FetchPurpose,
+    is_for_guest,
+    offline_command,
+    working_for,
+)
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.errors import (
     InvalidVersion,
@@ -146,7 +151,9 @@ class PublicModulesApi:
                     return await self._usable_listing(route, access)
                 case _:
                     has_proxy = any(step.kind == "url" for step in self._upstream.steps)
-                    with version_control(is_allowed=access.token_name is not None and not has_proxy):
+                    with working_for(
+                        FetchPurpose.UNSOLICITED if access.token_name is None or has_proxy else FetchPurpose.COMMAND
+                    ):
                         return await self._versions(route, access, cached_only)
         except (FetchFailed, StoreError) as error:
             return await self._failure(route, access, error, cached_only)
@@ -167,7 +174,7 @@ class PublicModulesApi:
         if h1 is None and key.kind is not FileKind.INFO:
             return _forbidden(access, _NOT_PUBLIC)
         is_anonymous = access.token_name is None
-        with version_control(is_allowed=not is_anonymous):
+        with working_for(FetchPurpose.UNSOLICITED if is_anonymous else FetchPurpose.COMMAND):
             return await self._module_proxy.respond(
                 FileRoute(key),
                 access,

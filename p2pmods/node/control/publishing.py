@@ -28,6 +28,7 @@ from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.zipcheck import module_of_zip
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.proxy.ingest.private_module_verifier import mod_h1_from_zip, open_content, read_go_mod
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -190,7 +191,7 @@ class Publisher:
         key = verified.key
         try:
             self._store.check_allowed(key.module)
-            held = await self._fetcher.get(key, cached_only=True)
+            held = await self._fetcher.get(FetchRequest(key, cached_only=True))
         except VersionRefused as error:
             if error.mark.state is not MarkState.REMOVED:
                 raise VersionConflict(str(error)) from error

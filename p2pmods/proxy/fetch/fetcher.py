@@ -3,7 +3,7 @@
 A file that is not in the store may be in Go's module cache, on a peer or at the upstream. The cheapest source should
 win, but any of them may be slow or gone, and a stalled build is worse than a duplicate download.
 
-The order is therefore written as three tables below, each a generator of attempts for a `race`. An attempt starts
+The order is therefore written as the tables below, each a generator of attempts for a `race`. An attempt starts
 when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
 
 1. `local_sources` come first, because they need no network.
@@ -17,8 +17,8 @@ Peers get a head start, not a monopoly: if they keep clients waiting, `teammates
 that follow them in parallel (see `peers/head_start.py`).
 
 The first pass through either table is fail-fast: it gives up on an unresponsive upstream early, so that peers
-can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
-upstream.
+can help during an outage. If no peer has the file, the connection may only be slow, so the `slow_` tables then wait
+for the upstream.
 
 Invariants:
 
@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -40,23 +40,18 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.race import Attempt, NoResult, race
-from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.request_context import current_context, fail_fast, working_for
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, has_waiting_client
-from p2pmods.base.errors import (
-    P2pmodsError,
-    SourceError,
-    StoreChanged,
-    StoreError,
-    Unavailable,
-)
+from p2pmods.base.errors import P2pmodsError, SourceError, StoreChanged, StoreError, Unavailable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
-from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
-from p2pmods.proxy.fetch.search import Search, Sources
+from p2pmods.proxy.fetch.request import FetchRequest
+from p2pmods.proxy.fetch.search import Place, Search, Sources
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
     CachedOnlyMiss,
@@ -66,7 +61,8 @@ from p2pmods.proxy.ingest.fetch_result import (
     failure_verdict,
     synthesized_info,
 )
-from p2pmods.sources.upstream.errors import PolicyRefusal, Unreachable
+from p2pmods.sources.upstream.errors import PolicyRefusal, Unreachable, Unresponsive
+from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -79,6 +75,7 @@ if TYPE_CHECKING:
 MAX_PREFETCH_SOURCES: Final = 10_000
 
 SourceTable = Iterator[Attempt[FetchResult]]
+Outcome = FetchResult | FetchFailed
 
 # The tables of sources. Each method of `Search` says when its source has something to offer.
 
@@ -99,9 +96,10 @@ def team_sources(search: Search) -> SourceTable:
     yield _source(search.team_copies)
     yield _source(search.spared_teammates, is_fail_fast=True)
     yield _source(search.bucket_as_last_resort)
-    yield _source(search.end_if_redundant)
-    if search.retry_unresponsive_upstream():  # there is no copy, and the connection may only be slow
-        yield _source(search.origin)
+
+
+def slow_team_sources(search: Search) -> SourceTable:
+    yield _source(search.origin)
 
 
 def default_sources(search: Search) -> SourceTable:
@@ -118,11 +116,15 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.neighbors)
     yield _source(search.spared_teammates, is_fail_fast=True)
     yield _source(search.bucket_as_last_resort)
-    yield _source(search.end_if_redundant)
-    if search.retry_unresponsive_upstream():  # no peer has the file, and the connection may only be slow
-        yield _source(search.home)
-        yield _source(search.upstream, head_start=search.limits.upstream_head_start)
-        yield _source(search.providers)
+
+
+def slow_default_sources(search: Search) -> SourceTable:
+    yield _source(search.home)
+    yield _source(search.upstream, head_start=search.limits.upstream_head_start)
+    yield _source(search.providers)
+
+
+def last_sources(search: Search) -> SourceTable:
     yield _source(search.peer_download)
 
 
@@ -165,31 +167,35 @@ class Fetcher:
         self._prefetching: dict[FileKey, tuple[trio.CancelScope, Waiters]] = {}
         # The source and provider of each prefetched file that no client has requested yet.
         self._prefetch_sources: BoundedDict[FileKey, FetchResult] = BoundedDict(MAX_PREFETCH_SOURCES)
-        self._singleflight: ModuleSingleflight[FetchResult] = ModuleSingleflight(
-            sources.nursery, (FetchFailed, StoreError)
-        )
+        self._singleflight = ModuleSingleflight[Outcome](sources.nursery, (FetchFailed, StoreError))
+        self._by_hash = ModuleSingleflight[FetchResult](sources.nursery, (FetchFailed, StoreError))
 
-    async def get(self, key: FileKey, *, cached_only: bool = False, h1: str | None = None) -> FetchResult:
+    async def get(self, request: FetchRequest) -> FetchResult:
         """Return the file from the first source that has it.
-
-        With `cached_only`, look only in the store and in Go's module cache.
-
-        `h1` is the hash in the client's go.sum. A file with that hash is accepted even if there is no other evidence
-        for it. A file with a different hash is returned only if it is verified, or if no source has the matching one.
-
-        The first client to request a prefetched file sees the source that it came from, not the store.
 
         Raises FetchFailed, and StoreError if the index is unavailable.
         """
+        key = request.key
+        path = key.module.path
+        flight = key, request.h1, request.cached_only  # `ModuleSingleflight` also separates the purposes.
+        fetch = partial(self._fetch, request)
         try:
-            if not cached_only and (fresh := await self._bypass_withdrawal(key)) is not None:
-                return fresh
-            result = await self._find(key, cached_only=cached_only, h1=h1)
-            if not cached_only:
-                await self._block_check.enforce(result)
+            with working_for(request.purpose):
+                if not request.cached_only and (fresh := await self._bypass_withdrawal(key)) is not None:
+                    return fresh
+                joins_prefetch = key in self._prefetching
+                joins_search = self._singleflight.is_running(path, flight)
+                outcome = await self._stored(request) or await self._singleflight.get(path, flight, fetch)
+                if _deserves_own_attempt(outcome, joined_prefetch=joins_prefetch, joined_search=joins_search):
+                    outcome = await self._stored(request) or await self._singleflight.get(path, flight, fetch)
+                return await self._deliver(request, outcome)
         except VersionRefused as error:
             raise refused_failure(str(key), error.mark) from error
-        return result
+
+    async def read(self, module: ModuleVersion, kind: FileKind, *, cached_only: bool = False) -> bytes:
+        """Like `get`, but return the content of an `.info` or `.mod` file."""
+        result = await self.get(FetchRequest(FileKey(module, kind), cached_only=cached_only))
+        return result.body or b""
 
     def cancel_prefetch(self, key: FileKey) -> None:
         """End the download of `key` unless a command needs it."""
@@ -210,44 +216,42 @@ class Fetcher:
             await self._block_check.retry_refused(key.module)
             return None
         with suppress(SourceError), fail_fast():
-            if (result := await Search(self._sources, key, None).upstream()) is not None:
+            if (result := await Search(self._sources, FetchRequest(key)).upstream()) is not None:
                 return replace(result, cacheable=False)
         return None
 
-    async def _find(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
-        joined_prefetch = key in self._prefetching
-        joined_search = self._singleflight.is_running(key.module.path, (key, cached_only, h1))
-        try:
-            result = await self._get(key, cached_only=cached_only, h1=h1)
-        except FetchFailed as failure:
+    async def _deliver(self, request: FetchRequest, outcome: Outcome) -> FetchResult:
+        """Adapt an outcome that several requests may share to one of them. Raises FetchFailed and VersionRefused."""
+        key, h1 = request.key, request.h1
+        if isinstance(outcome, FetchFailed):
             self._store.check_allowed(key)  # if the search led to a withdrawal, that is the better error
-            # A prefetch ran at low priority among many others, so its failure says little. An earlier client's search
-            # may have met an outage that has ended since. In both cases, this client gets an attempt of its own.
-            met_outage = any(isinstance(error, Unreachable) for error in failure.tried)
-            should_retry = has_waiting_client() and (joined_prefetch or (joined_search and met_outage))
-            if not should_retry or failure.verdict is not FailureVerdict.UNAVAILABLE:
-                raise
-            result = await self._get(key, cached_only=cached_only, h1=h1)
+            raise outcome.with_traceback(None)
+        if (mark := self._store.refusal(key)) is not None and mark.state not in UPSTREAM_STATES:
+            raise VersionRefused(mark)  # It was refused during the download. The block check handles the other marks.
+        result = outcome
+        # The first client to request a prefetched file sees the source that it came from, not the store.
         if has_waiting_client() and (prefetched := self._prefetch_sources.pop(key, None)) is not None:
             result = replace(result, source=prefetched.source, provider=prefetched.provider, delta=prefetched.delta)
-        if h1 is None or result.h1 in (None, h1) or result.proven:
-            return result
-        flight_key = "named", key, cached_only, h1
-        return await self._singleflight.get(
-            key.module.path, flight_key, partial(self._fetch_by_hash, result, h1, cached_only)
-        )
+        if h1 is not None and result.h1 not in (None, h1) and not result.proven:
+            fetch = partial(self._fetch_by_hash, result, h1, request.cached_only)
+            result = await self._by_hash.get(key.module.path, request, fetch)
+        if not request.cached_only:
+            await self._block_check.enforce(result)
+        return result
 
-    async def _get(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
+    async def _stored(self, request: FetchRequest) -> FetchResult | None:
+        """Return the file if it needs no search. Raises VersionRefused."""
+        key, h1 = request.key, request.h1
         try:
             self._store.check_allowed(key)
             pending = self._pending(key)
             if pending is not None:  # if its prefetch is just finishing, join it to learn the file's source
-                return await self._join_fetch(key, cached_only, h1) if key in self._prefetching else pending
+                return None if key in self._prefetching else pending
             # An internal error counts as a cache miss.
             with error_boundary("a cache read", expected=P2pmodsError, file=str(key)):
                 stored = await self._store.get(key)
                 if stored is not None and self._store.is_still_trusted(stored):
-                    if stored.source.kind is SourceKind.PEER and not cached_only:
+                    if stored.source.kind is SourceKind.PEER and not request.cached_only:
                         self._prover.store_record(key)
                     return self._ingester.from_store(stored)
                 if stored is not None and h1 is not None and stored.h1 == h1:  # It needs no signer for this client.
@@ -258,16 +262,7 @@ class Fetcher:
                 return deferred
         except (StoreChanged, StoreError):
             pass  # the file changed or the disk failed since the lookup: treat it as a miss
-        return await self._join_fetch(key, cached_only, h1)
-
-    async def _join_fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
-        flight_key = key, cached_only, h1
-        result = await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
-        if (mark := self._store.refusal(key)) is not None and mark.state not in UPSTREAM_STATES:
-            raise VersionRefused(
-                mark
-            )  # It was refused during the download. `UpstreamBlockCheck` handles the other marks.
-        return result
+        return None
 
     async def _fetch_by_hash(self, local: FetchResult, h1: str, cached_only: bool) -> FetchResult:
         """Return the file with the hash `h1` from any source, or else `local`, the local file with a different hash.
@@ -278,7 +273,7 @@ class Fetcher:
         if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):
             found = await self.local_by_hash.find(key, h1)
             if found is None and not cached_only:
-                found = await Search(self._sources, key, h1).neighbors()
+                found = await Search(self._sources, FetchRequest(key, h1)).neighbors()
                 found = found or await download_by_hash(self._ingester, self._upstream, key, h1)
         return local if found is None else replace(found, cacheable=False)
 
@@ -308,63 +303,90 @@ class Fetcher:
         pending = self._write_behind.get(key)
         return None if pending is None else replace(pending, source=SourceKind.STORE)
 
-    async def _fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
-        """Try all sources of a file that is not in the store. Raises FetchFailed."""
-        pending = self._pending(key)
-        if pending is not None:
+    async def _fetch(self, request: FetchRequest) -> Outcome:
+        """Try all sources of a file that is not in the store."""
+        key = request.key
+        if (pending := self._pending(key)) is not None:
             return pending  # it arrived during this request's store lookup
         tried: list[SourceError] = []
-        search = Search(self._sources, key, h1, partial(self._can_synthesize, key, h1))
+        search = Search(self._sources, request)
         for attempt in local_sources(search):  # They never run in parallel, so this needs no race.
             try:
                 with suppress(NoResult):
                     return await attempt.call()
             except SourceError as error:
                 tried = [error.with_traceback(None)]  # A cycle through this frame would keep the result's file open.
-        if cached_only:
+        if request.cached_only:
             tried.append(CachedOnlyMiss())
+        elif isinstance(remote := await self._search_remote(search), FetchResult):
+            return remote
         else:
-            try:
-                return await self._fetch_remote(key, search)
-            except SourceError as error:
-                if self._peers is not None:
-                    tried.append(self._peers.fetcher.explain_miss(key))
-                if search.bucket_error is not None:
-                    tried.append(search.bucket_error)
-                tried.append(error)  # must be last, because the last error decides the verdict
-        if key.kind is FileKind.INFO and await self._can_synthesize(key, h1):
+            from_peers = None if self._peers is None else self._peers.fetcher.explain_miss(key)
+            tried += filter(None, [from_peers, search.outcomes.get(Place.BUCKET), remote])  # The last one decides.
+        if key.kind is FileKind.INFO and await self._can_synthesize(request):
             return synthesized_info(key)
-        raise self._record_failure(key, tried, self._team_advice(key, h1))
+        failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=self._team_advice(key, request.h1))
+        if has_waiting_client():  # a failed prefetch is not worth reporting
+            self._failures.add(failure)
+        return failure
 
-    async def _can_synthesize(self, key: FileKey, h1: str | None) -> bool:
-        await self._write_behind.wait_committed({key.module.path})
-        return self.local_files.has_mod_or_zip(key.module, h1)
+    async def _can_synthesize(self, request: FetchRequest) -> bool:
+        await self._write_behind.wait_committed({request.key.module.path})
+        return self.local_files.has_mod_or_zip(request.key.module, request.h1)
 
-    async def _fetch_remote(self, key: FileKey, search: Search) -> FetchResult:
-        """Fetch the file from another machine, and remember the source of a prefetch. Raises SourceError."""
-        if has_waiting_client():
-            return await self._search_remote(key, search)
+    async def _search_remote(self, search: Search) -> FetchResult | SourceError:
+        """Go through the tables of the sources on other machines, and return the file or the last error."""
+        key = search.request.key
+        is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
+        tables = (
+            (team_sources, slow_team_sources) if is_shared else (default_sources, slow_default_sources, last_sources)
+        )
+        is_prefetch = not has_waiting_client()
+        found = None
+        failure: SourceError = Unavailable("search", "no source could be tried")
+        with self._as_prefetch(key) if is_prefetch else nullcontext() as scope, ExitStack() as stack:
+            stack.callback(lambda: search.finish(found))
+            for table in tables:
+                if table is tables[1] and not await self._reopen_slow_upstream(search):
+                    continue
+                try:
+                    with suppress(NoResult):
+                        found = await race(table(search), recoverable=SourceError)
+                except SourceError as error:
+                    failure = error.with_traceback(None)
+                if found is not None or isinstance(failure, PolicyRefusal):
+                    break
+        if scope is not None and scope.cancelled_caught:
+            return Unavailable("prefetch", "canceled, because its command has ended")
+        if found is not None and is_prefetch and not has_waiting_client():
+            self._prefetch_sources[key] = replace(found, body=None, open=None)  # Do not keep the file open.
+        return found or failure
+
+    @contextmanager
+    def _as_prefetch(self, key: FileKey) -> Iterator[trio.CancelScope]:
+        """Let `cancel_prefetch` end the block."""
         with trio.CancelScope() as scope:
             self._prefetching.setdefault(key, (scope, current_waiters() or Waiters()))
             try:
-                result = await self._search_remote(key, search)
+                yield scope
             finally:
                 self._prefetching.pop(key, None)
-        if scope.cancelled_caught:
-            raise Unavailable("prefetch", "canceled, because its command has ended")
-        if not has_waiting_client():
-            self._prefetch_sources[key] = replace(result, body=None, open=None)  # Do not keep the file open.
-        return result
 
-    async def _search_remote(self, key: FileKey, search: Search) -> FetchResult:
-        is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
-        table = team_sources if is_shared else default_sources
-        result = None
-        try:
-            result = await race(table(search), recoverable=SourceError)
-        finally:
-            search.finish(result)
-        return result
+    async def _reopen_slow_upstream(self, search: Search) -> bool:
+        """Allow another attempt at an upstream that was only unresponsive, if a client cannot do without the file.
+
+        A client that has joined a background search makes that attempt in a search of its own, which may use its
+        credentials and version control.
+        """
+        key = search.request.key
+        if not isinstance(search.upstream_error, Unresponsive):
+            return False
+        is_info = key.kind is FileKind.INFO
+        if is_info and (await self._can_synthesize(search.request) or await is_redundant_probe(key.module.path)):
+            return False
+        if is_allowed := has_waiting_client() and current_context().purpose.may_prompt:
+            del search.outcomes[Place.UPSTREAM]
+        return is_allowed
 
     def _team_advice(self, key: FileKey, h1: str | None) -> str:
         """Return the advice to create a team if only a peer's cache could still have the file, or else ""."""
@@ -378,21 +400,18 @@ class Fetcher:
             return ""
         return f"to get it from a peer's cache, run `{suggest('team create NAME')}` and have the peer join the team"
 
-    def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
-        """Add the advice to use `p2pmods run` to `failure`, if teammates might have the file.
+    def may_be_with_teammates(self, key: FileKey) -> bool:
+        """Return whether only teammates could supply the file now, if the node knew its hash."""
+        return self._peers is not None and self._upstream.state.is_down and self._peers.fetcher.has_private_peers(key)
 
-        This is for a client whose go.sum is unknown. Without it, the node cannot request the file by hash.
-        """
-        peers, is_unavailable = self._peers, failure.verdict is FailureVerdict.UNAVAILABLE
-        if peers is None or not (
-            is_unavailable and self._upstream.state.is_down and peers.fetcher.has_private_peers(key)
-        ):
-            return failure
-        advice = f"build with `{suggest('run -- go build ./...')}` to request it from teammates by its go.sum hash"
-        return FetchFailed(failure.name, failure.verdict, failure.tried, failure.summary, advice)
 
-    def _record_failure(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:
-        failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=advice)
-        if has_waiting_client():  # a failed prefetch is not worth reporting
-            self._failures.add(failure)
-        return failure
+def _deserves_own_attempt(outcome: Outcome, *, joined_prefetch: bool, joined_search: bool) -> bool:
+    """Return whether a client should repeat a search that it has only joined.
+
+    A prefetch ran at low priority among many others, so its failure says little. An earlier client's search may have
+    met an outage that has ended since.
+    """
+    if isinstance(outcome, FetchResult) or outcome.verdict is not FailureVerdict.UNAVAILABLE:
+        return False
+    met_outage = any(isinstance(error, Unreachable) for error in outcome.tried)
+    return has_waiting_client() and (joined_prefetch or (joined_search and met_outage))

@@ -20,6 +20,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.info import parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.semver import is_pseudo_version
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_env_for
 from p2pmods.store.trust.evidence import SourceKind
@@ -147,7 +148,7 @@ class MovedTagCheck:
             return origin
         key = FileKey(module, FileKind.INFO)
         with suppress(FetchFailed, MalformedData):
-            body = (await self._fetcher.get(key, cached_only=True)).body
+            body = (await self._fetcher.get(FetchRequest(key, cached_only=True))).body
             for info in self._sources.store.indexed_copies(key)[:1]:
                 if all(_describes(info, file) for file in files):
                     return parse_info(body or b"").origin or {}

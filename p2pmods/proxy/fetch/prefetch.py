@@ -12,12 +12,12 @@ a new module never runs version control.
 from __future__ import annotations
 
 import math
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import unattended, version_control
+from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, needed_while
 from p2pmods.base.errors import SourceError, StoreError
@@ -33,12 +33,13 @@ from p2pmods.proxy.fetch.prefetch_plan import (
     Versions,
     path_of,
 )
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
 
     from p2pmods.config.privacy import Privacy
     from p2pmods.go.gocmd.upgrades import Upgrades
@@ -99,8 +100,9 @@ class Prefetcher:
         self._sessionless_expiry = trio.current_time() + SESSIONLESS_PLAN_TTL
         return self._sessionless
 
-    async def get(self, plan: PrefetchPlan, key: FileKey) -> FetchResult:
-        """Return a file that the command is requesting now, like `Fetcher.get`. Its first miss starts prefetching."""
+    @contextmanager
+    def requesting(self, plan: PrefetchPlan, key: FileKey) -> Iterator[None]:
+        """Record that the command waits for this file during the block. Its first miss starts prefetching."""
         if not is_toolchain(key.module.path):
             plan.record_request(key)
             with suppress(StoreError):
@@ -109,20 +111,22 @@ class Prefetcher:
                 ):
                     self._on_miss(plan)
                     self._prepare(plan, key.module.path)
-        h1 = plan.request_h1(key)
-        if h1 is not None:
+        if plan.request_h1(key) is not None:
             self._prover.record_fetch()  # the build is still going, even if this file is cached
         self._look_up(plan, key)
         with plan.answering():
             self._resume(plan)
-            result = await self._fetcher.get(key, h1=h1)
+            yield
+
+    def record_delivery(self, plan: PrefetchPlan, result: FetchResult) -> None:
+        """Plan the files that will follow one that the command has requested."""
+        key = result.key
         if plan.has_missed:
             plan.head_start_over.set()
         if key.kind is FileKind.INFO:
             plan.record_answer(key.module.version, key.module)
         self._learn(plan, result)
         self._resume(plan)
-        return result
 
     async def versions(self, plan: PrefetchPlan, path: str, upgrades: Upgrades | None) -> VersionResponse:
         """Return a version list that the command is requesting now, like `VersionLists.versions`.
@@ -154,8 +158,8 @@ class Prefetcher:
             await self._prover.wait_idle()
             if self._privacy.may_tell_peers(key.module.path) and await self._may_fetch():
                 async with self._limiter:
-                    with unattended(), suppress(FetchFailed, StoreError):
-                        await self._fetcher.get(key)
+                    with suppress(FetchFailed, StoreError):
+                        await self._fetcher.get(FetchRequest(key, purpose=FetchPurpose.BACKGROUND))
 
         self._nursery.start_soon(fetch)
 
@@ -258,7 +262,7 @@ class Prefetcher:
         work = plan.lists[path] = SharedWork(current_waiters())
         listing = None
         try:
-            with version_control(is_allowed=False):
+            with working_for(FetchPurpose.UNSOLICITED):
                 listing = await self._version_lists.current_versions(path)
         finally:
             work.resolve(listing)
@@ -269,7 +273,7 @@ class Prefetcher:
 
     async def _read_requirements(self, plan: PrefetchPlan, key: FileKey) -> None:
         with suppress(FetchFailed):
-            plan.record_requirements(await self._fetcher.get(key, h1=plan.request_h1(key)))
+            plan.record_requirements(await self._fetcher.get(FetchRequest(key, h1=plan.request_h1(key))))
 
     async def _prefetch_file(self, plan: PrefetchPlan, key: FileKey) -> None:
         h1 = plan.request_h1(key)
@@ -279,12 +283,10 @@ class Prefetcher:
         is_guess = h1 is None and plan.intent.queries_versions
         if key.kind is FileKind.ZIP:
             self._nursery.start_soon(self._cancel_when_idle, plan, key)
+        purpose = FetchPurpose.UNSOLICITED if is_guess else FetchPurpose.COMMAND
         try:
-            with (
-                version_control(is_allowed=False) if is_guess else nullcontext(),
-                needed_while(plan.is_certain),
-            ):
-                result = await self._fetcher.get(key, h1=h1)
+            with needed_while(plan.is_certain):
+                result = await self._fetcher.get(FetchRequest(key, h1=h1, purpose=purpose))
         except FetchFailed as failure:
             if any(isinstance(error, Unresponsive) for error in failure.tried):
                 raise Unresponsive("upstream", "no response yet") from failure

@@ -13,15 +13,16 @@ from __future__ import annotations
 
 import math
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context, is_command_offline, is_for_guest, last_resort
+from p2pmods.base.concurrency.request_context import current_context, is_command_offline, is_for_guest
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client, until_client_waits
@@ -34,7 +35,7 @@ from p2pmods.proxy.fetch.peers.client import none_on_internal_error
 from p2pmods.proxy.fetch.peers.head_start import Contest, HeadStart
 from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
-from p2pmods.sources.upstream.errors import PolicyRefusal, Unresponsive
+from p2pmods.sources.upstream.errors import PolicyRefusal
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe, unless_redundant
 from p2pmods.sources.upstream.proxy.client_env import client_env_for
@@ -42,18 +43,18 @@ from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Hashable
+    from collections.abc import Awaitable, Callable, Hashable, Iterator
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.proxy.fetch.bucket_modules import BucketModules
     from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
-    from p2pmods.proxy.fetch.delta import Deltas
+    from p2pmods.proxy.fetch.delta import DeltaDownload, Deltas
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
     from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
     from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+    from p2pmods.proxy.fetch.request import FetchRequest
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.prover import Prover
@@ -115,37 +116,39 @@ class Sources:
         return self.write_behind.get(key) or (None if self.peers is None else self.peers.metadata_cache.get(key))
 
 
+class Place(Enum):
+    """Where a search has looked. Several sources can lead to one place."""
+
+    TEAMMATES = auto()
+    NEIGHBORS = auto()
+    BUCKET = auto()
+    UPSTREAM = auto()
+
+
 class Search:
     """One search for one file, with a method for each source.
 
     Each of these methods returns the checked file, returns None if its source has nothing to offer, or raises
-    SourceError. `h1` is the hash in the client's go.sum, if that is known. `can_synthesize` reports whether this
-    machine has enough of the version to make its `.info` file.
+    SourceError. Sources can run in parallel, and know of each other only through `outcomes`. That has the places that
+    have been asked, each with its error, or with None if it has not failed.
     """
 
-    def __init__(
-        self,
-        sources: Sources,
-        key: FileKey,
-        h1: str | None,
-        can_synthesize: Callable[[], Awaitable[bool]] | None = None,
-    ) -> None:
+    def __init__(self, sources: Sources, request: FetchRequest) -> None:
         self.limits = sources.limits
-        self._can_synthesize = can_synthesize
-        self._is_redundant = False
+        self.request = request
+        self.outcomes: dict[Place, SourceError | None] = {}
         self._sources = sources
-        self._key = key
-        self._h1 = h1
+        self._key = key = request.key
+        self._h1 = request.h1
         self._is_zip = key.kind is FileKind.ZIP
         # How long `home` may hold up `providers` while it waits for the upstream. A claim has its own deadline.
         self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
         self._shared_key = key, client_env_for(key.module.path), is_command_offline()
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
-        self._has_asked_neighbors = False
-        self._is_downloading = False
-        self._refusal: Refused | None = None  # why the teammates' copy was refused
-        self._upstream_error: SourceError | None = None  # how the upstream failed, once it has been tried
-        self.bucket_error: SourceError | None = None  # how the bucket failed, once it has been tried
+
+    @property
+    def upstream_error(self) -> SourceError | None:
+        return self.outcomes.get(Place.UPSTREAM)
 
     # Sources on this machine
 
@@ -200,7 +203,7 @@ class Search:
 
     # Sources of a private module that a team shares
 
-    async def teammates(self) -> FetchResult | None:
+    async def teammates(self, *, is_last_resort: bool = False) -> FetchResult | None:
         """Return the file from a teammate, identified by its go.sum hash or by a signed manifest.
 
         If teammates use up their head start, the bucket and the origin are tried beside them.
@@ -209,58 +212,57 @@ class Search:
         assert peers is not None
         if (mesh := peers.private_modules.mesh_for(self._key.module.path)) is None:
             return None
-        if not current_context().may_prompt and not has_waiting_client():
+        if not current_context().purpose.may_prompt and not has_waiting_client():
             return None  # Replication decides for itself when a search of the team is worthwhile.
         self._sources.block_check.start(self._key)
         await mesh.zip_claims.wait_warmed_up()
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
-        from_teammates = partial(
-            self._unless_redundant, partial(self._from_teammates, peers.private_modules, mesh, contest)
-        )
+        fetch = partial(peers.private_modules.fetch, mesh, is_last_resort=is_last_resort)
+        from_teammates = partial(self._unless_redundant, partial(self._from_teammates, fetch, contest))
         return await peers.head_start.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
 
     async def _from_teammates(
-        self, private_modules: PrivateModuleFetcher, mesh: Mesh, contest: Contest
+        self, fetch: Callable[..., Awaitable[FetchResult | None]], contest: Contest
     ) -> FetchResult | None:
         key, h1 = self._key, self._h1
         try:
-            found = await private_modules.fetch(mesh, key, h1, contest.received)
+            found = await fetch(self.request, contest.received)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
                 # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, synthesize
                 # the `.info` file, so that `go` does not wait for a Git host that may be down.
                 mod = FileKey(key.module, FileKind.MOD)
-                has_mod = self._sources.store.pinned.has(mod, h1) or await private_modules.fetch(mesh, mod, h1)
+                has_mod = self._sources.store.pinned.has(mod, h1) or await fetch(self.request._replace(key=mod))
                 found = synthesized_info(key) if has_mod else None
         except Refused as error:
-            found, self._refusal = None, error
-            if self._upstream_error is not None:  # `origin` ran in parallel, and failed too early to report it.
+            found = None
+            self.outcomes[Place.TEAMMATES] = error
+            if self.upstream_error is not None:  # `origin` ran in parallel, and failed too early to report it.
                 raise
         return found
 
     async def origin(self, spool: Spool | None = None) -> FetchResult | None:
         """Download the file from the module's origin, usually its Git host, unless that has already failed."""
         assert self._sources.peers is not None
-        if self._upstream_error is not None:
+        if self.upstream_error is not None:
             return None
         try:
             result = await self._download(self._h1, spool)
         except SourceError as error:
-            if self._refusal is not None:
-                raise self._refusal from error
+            if isinstance(refusal := self.outcomes.get(Place.TEAMMATES), Refused):
+                raise refusal from error
             raise
         self._sources.peers.private_modules.record_origin_download(self._key)
         return result
 
-    async def team_copies(self) -> FetchResult | None:
+    async def team_copies(self, *, is_last_resort: bool = False) -> FetchResult | None:
         """Return the file from a copy whose signer is offline, for a client without a go.sum hash."""
         assert self._sources.peers is not None
         private_modules = self._sources.peers.private_modules
         mesh = private_modules.mesh_for(self._key.module.path)
-        if mesh is not None and self._h1 is None and self._refusal is None and has_waiting_client():
+        if mesh is not None and self._h1 is None and Place.TEAMMATES not in self.outcomes and has_waiting_client():
             with suppress(Refused):
-                return await self._unless_redundant(
-                    partial(private_modules.fetch_copy, mesh, self._key, self._sources.local_by_hash)
-                )
+                fetch = partial(private_modules.fetch_copy, mesh, self._key, self._sources.local_by_hash)
+                return await self._unless_redundant(partial(fetch, is_last_resort=is_last_resort))
         return None
 
     async def _unless_redundant(self, ask: Callable[[], Awaitable[FetchResult | None]]) -> FetchResult | None:
@@ -269,9 +271,9 @@ class Search:
             return await ask()
 
         def give_up() -> None:
-            self._is_redundant = True
+            self.outcomes.setdefault(Place.TEAMMATES)
 
-        return None if self._is_redundant else await unless_redundant(self._key.module.path, ask, give_up)
+        return await unless_redundant(self._key.module.path, ask, give_up)
 
     # Sources of any other module
 
@@ -286,9 +288,9 @@ class Search:
         An `.info` file has no hash, so it is synthesized from the version.
         """
         sources, key = self._sources, self._key
-        if self._h1 is None or sources.peers is None or self._has_asked_neighbors:
+        if self._h1 is None or sources.peers is None or Place.NEIGHBORS in self.outcomes:
             return None
-        self._has_asked_neighbors = True
+        self.outcomes[Place.NEIGHBORS] = None
         if not await sources.peers.fetcher.may_ask_by_hash(key.module.path):
             return None
         if key.kind is FileKind.INFO:
@@ -309,18 +311,17 @@ class Search:
         """
         sources, key = self._sources, self._key
         peers = sources.peers
-        is_needed = has_waiting_client() and self._upstream_error is not None and key.kind is not FileKind.INFO
+        is_needed = has_waiting_client() and self.upstream_error is not None and key.kind is not FileKind.INFO
         if not is_needed or peers is None or not any(mesh.spared() for mesh in peers.fetcher.meshes()):
             return None
-        with last_resort():
-            if peers.private_modules.mesh_for(key.module.path) is not None:
-                return await self.teammates() or await self.team_copies()
-            records = [] if self._h1 else await sources.prover.expected_hashes(key, is_required=True)
-            if (h1 := records[0].h1 if records else self._h1) is None:
-                return None
-            sources.block_check.start(key)
-            is_offline = sources.upstream.state.is_down
-            return await none_on_internal_error(peers.fetcher.by_hash(key, h1, is_offline=is_offline))
+        if peers.private_modules.mesh_for(key.module.path) is not None:
+            return await self.teammates(is_last_resort=True) or await self.team_copies(is_last_resort=True)
+        records = [] if self._h1 else await sources.prover.expected_hashes(key, is_required=True)
+        if (h1 := records[0].h1 if records else self._h1) is None:
+            return None
+        sources.block_check.start(key)
+        is_down = sources.upstream.state.is_down
+        return await none_on_internal_error(peers.fetcher.by_hash(key, h1, is_offline=is_down, is_last_resort=True))
 
     async def running_search(self) -> FetchResult | None:
         """Wait for a search for the same file that another client has started, for example one without a go.sum.
@@ -357,7 +358,8 @@ class Search:
 
     async def bucket(self, spool: Spool | None = None, incoming: IncomingFile | None = None) -> FetchResult | None:
         """Download the file from the bucket, unless that has already failed in this search, or the bucket is slow."""
-        return None if self.bucket_error else await self._from_bucket(spool, incoming, is_last_resort=False)
+        has_failed = self.outcomes.get(Place.BUCKET) is not None
+        return None if has_failed else await self._from_bucket(spool, incoming, is_last_resort=False)
 
     async def bucket_as_last_resort(self) -> FetchResult | None:
         """Wait for a bucket that was too slow or skipped, because no other source has the file.
@@ -366,9 +368,9 @@ class Search:
         """
         is_probe = self._is_not_found and self._key.kind is FileKind.INFO
         found = None
-        if isinstance(self.bucket_error, Unavailable) and not is_probe:
+        if isinstance(self.outcomes.get(Place.BUCKET), Unavailable) and not is_probe:
             found = await self._from_bucket(None, None, is_last_resort=True)
-        return synthesized_info(self._key) if isinstance(self.bucket_error, PlaceholderInfo) else found
+        return synthesized_info(self._key) if isinstance(self.outcomes.get(Place.BUCKET), PlaceholderInfo) else found
 
     async def home(self) -> FetchResult | None:
         """Ask the version's home in each swarm, teams first.
@@ -414,16 +416,17 @@ class Search:
 
     async def upstream(self, spool: Spool | None = None) -> FetchResult | None:
         """Download the file from the GOPROXY list, unless this search is already doing so or has failed to."""
-        if self._upstream_error is not None or self._is_downloading:
+        if Place.UPSTREAM in self.outcomes:
             return None
         # Register only a leading search, because `finish` is not called for one that skipped `running_search`.
         if self._sources.searches.get(self._shared_key) is self._result:
             self._sources.downloads[self._key] = self._result
-        self._is_downloading = True
+        self.outcomes[Place.UPSTREAM] = None
         try:
             return await self._download(None, spool)
         finally:
-            self._is_downloading = False
+            if self.upstream_error is None:  # A download that was canceled may be repeated.
+                del self.outcomes[Place.UPSTREAM]
 
     async def providers(self) -> FetchResult | None:
         """Request metadata from any peer that has it.
@@ -441,32 +444,12 @@ class Search:
                 tasks.cancel_scope.cancel()
 
         async with open_tasks() as tasks:
-            if self._key.kind is FileKind.INFO and isinstance(self._upstream_error, Unavailable):
+            if self._key.kind is FileKind.INFO and isinstance(self.upstream_error, Unavailable):
                 tasks.start_soon(stop_if_redundant)
             with suppress(SourceError):
                 found = await peers.metadata_from_any_peer(self._key)
             tasks.cancel_scope.cancel()
         return found
-
-    async def end_if_redundant(self) -> None:
-        """Rule out another attempt at an unresponsive upstream for an `.info` file that `go` can do without.
-
-        That is a prefix probe that another module's copy makes redundant, or a file that can be synthesized.
-        """
-        if self._key.kind is FileKind.INFO and isinstance(self._upstream_error, Unresponsive):
-            can_synthesize = self._can_synthesize is not None and await self._can_synthesize()
-            self._is_redundant = can_synthesize or await is_redundant_probe(self._key.module.path)
-
-    def retry_unresponsive_upstream(self) -> bool:
-        """Allow another attempt at the upstream if it was only unresponsive and a client is waiting.
-
-        Returns whether another attempt is allowed. A client that has joined an unattended search makes that attempt
-        in a search of its own, which may use its credentials and version control.
-        """
-        is_needed = has_waiting_client() and current_context().may_prompt and not self._is_redundant
-        if should_retry := isinstance(self._upstream_error, Unresponsive) and is_needed:
-            self._upstream_error = None
-        return should_retry
 
     async def peer_download(self) -> FetchResult | None:
         """Wait briefly for a peer to start downloading a zip that this node's upstream failed to deliver.
@@ -475,7 +458,7 @@ class Search:
         the build.
         """
         peers, started = self._directory_peers(), trio.current_time()
-        if peers is None or not self._is_zip or not isinstance(self._upstream_error, Unavailable):
+        if peers is None or not self._is_zip or not isinstance(self.upstream_error, Unavailable):
             return None
         if started >= self._sources.last_wait_timeout + self.limits.outage_duration:
             while trio.current_time() < started + self.limits.peer_download_wait:
@@ -488,7 +471,7 @@ class Search:
     @property
     def _is_not_found(self) -> bool:
         """Whether a server answered "not found". The "not found" of GOPROXY=off does not count."""
-        return isinstance(self._upstream_error, NotFound) and not self._sources.upstream.state.is_down
+        return isinstance(self.upstream_error, NotFound) and not self._sources.upstream.state.is_down
 
     def _directory_peers(self) -> PeerFetcher | None:
         """Return the peer fetcher, or None if there are no peers or the directory must not see this path."""
@@ -518,12 +501,12 @@ class Search:
         except SourceError as error:
             if spool is None:  # The caller's spool is used again, for the upstream.
                 sink.discard()
-            self.bucket_error = error
+            self.outcomes[Place.BUCKET] = error
             return None
         except BaseException:
             sink.discard()
             raise
-        self.bucket_error = None
+        self.outcomes[Place.BUCKET] = None
         return found
 
     async def _download_under_lease(self, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
@@ -540,7 +523,7 @@ class Search:
             nursery=sources.nursery,
             new_spool=partial(Spool, sources.store.temp),
             download=self._download_under_lease,
-            upstream_error=lambda: self._upstream_error,
+            upstream_error=lambda: self.upstream_error,
             on_peer_source=partial(sources.block_check.start, self._key),
         )
         meshes = peers.directories(self._key.module.path)
@@ -556,43 +539,46 @@ class Search:
         sources, key = self._sources, self._key
         sources.prover.on_fetch_started(key)
         try:
-            if self._is_zip:
-                result = await self._download_zip(h1, spool or Spool(sources.store.temp), incoming)
-                sources.block_check.record_download(key)
-                return result
-            sink = BytesSink()
-            return await sources.upstream.fetch_file(
-                key, sink, lambda source: sources.ingester.ingest_metadata(key, sink.getvalue(), source, h1)
-            )
+            if not self._is_zip:
+                sink = BytesSink()
+                return await sources.upstream.fetch_file(
+                    key, sink, lambda source: sources.ingester.ingest_metadata(key, sink.getvalue(), source, h1)
+                )
+            with _discarded_on_error(spool or Spool(sources.store.temp)) as target:
+                delta = None if sources.deltas is None else sources.deltas.prepare(key, self._h1, target, incoming)
+                accept = partial(self._accept_zip, h1, target, incoming, delta)
+                by_ranges = None if delta is None else delta.run
+                result = await sources.upstream.fetch_file(
+                    key, incoming or target, accept, listener=incoming or NULL_LISTENER, by_ranges=by_ranges
+                )
         except SourceError as error:
-            self._upstream_error = error
+            self.outcomes[Place.UPSTREAM] = error
             # This user needs neither a guess nor a guest's choice, so their refusal is no reason for an alarm.
-            is_guess = self._h1 is None and not current_context().may_use_vcs and not has_waiting_client()
+            is_guess = self._h1 is None and not current_context().purpose.may_use_vcs and not has_waiting_client()
             if isinstance(error, PolicyRefusal) and not (is_guess or is_for_guest()):
                 await sources.block_check.record_refusal(key, error)
             raise
+        sources.block_check.record_download(key)
+        return result
 
-    async def _download_zip(self, h1: str | None, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
-        deltas, ingester = self._sources.deltas, self._sources.ingester
-        delta = None if deltas is None else deltas.prepare(self._key, self._h1, spool, incoming)
+    async def _accept_zip(
+        self, h1: str | None, spool: Spool, incoming: IncomingFile | None, delta: DeltaDownload | None, source: Source
+    ) -> FetchResult:
+        ingester = self._sources.ingester
+        if delta is not None and (checked := delta.checked) is not None:
+            delta.checked = None  # If it is rejected, the next GOPROXY entry delivers other bytes.
+            return await ingester.ingest_checked(checked, spool.content(), replace(source, delta=delta.savings), h1)
+        if incoming is not None:
+            incoming.finish()
+        return await ingester.ingest_zip(self._key, spool.content(), source, h1)
 
-        async def accept(source: Source) -> FetchResult:
-            if delta is not None and (checked := delta.checked) is not None:
-                delta.checked = None  # If it is rejected, the next GOPROXY entry delivers other bytes.
-                return await ingester.ingest_checked(
-                    checked, spool.content(), replace(source, delta=delta.savings), h1
-                )
-            if incoming is not None:
-                incoming.finish()
-            return await ingester.ingest_zip(self._key, spool.content(), source, h1)
 
-        try:
-            sink, listener = incoming or spool, incoming or NULL_LISTENER
-            return await self._sources.upstream.fetch_file(
-                self._key, sink, accept, listener=listener, by_ranges=None if delta is None else delta.run
-            )
-        except BaseException as error:
-            spool.discard()
-            if isinstance(error, StoreError):
-                raise Unavailable("cache", str(error)) from error
-            raise
+@contextmanager
+def _discarded_on_error(spool: Spool) -> Iterator[Spool]:
+    try:
+        yield spool
+    except BaseException as error:
+        spool.discard()
+        if isinstance(error, StoreError):
+            raise Unavailable("cache", str(error)) from error
+        raise

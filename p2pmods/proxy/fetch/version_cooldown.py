@@ -25,7 +25,7 @@ from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbErr
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod import semver
 from p2pmods.go.gomod.info import parse_info, parse_time
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.version_list import latest
 from p2pmods.go.gomod.version_query import INCOMPATIBLE, prefer_compatible, without_retracted
@@ -174,7 +174,7 @@ class Cooldown:
 
     async def read_mod(self, module: ModuleVersion) -> bytes:
         """Return the version's go.mod. Raises FetchFailed and StoreError."""
-        return (await self._fetcher.get(FileKey(module, FileKind.MOD))).body or b""
+        return await self._fetcher.read(module, FileKind.MOD)
 
     async def _too_young(self, path: str, ordered: Sequence[str]) -> set[str]:
         """Return the versions in `ordered` that are too young, checking only those that `go` could choose."""
@@ -243,7 +243,7 @@ class Cooldown:
         try:
             return (await self._upstream.fetch_query(module.path, module.version))[0]
         except SourceError:
-            return (await self._fetcher.get(FileKey(module, FileKind.INFO))).body or b""
+            return await self._fetcher.read(module, FileKind.INFO)
 
     def _today(self) -> int:
         return datetime.fromtimestamp(self._clock(), UTC).toordinal()

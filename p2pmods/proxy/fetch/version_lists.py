@@ -55,6 +55,7 @@ from p2pmods.go.gomod.version_query import is_list_query, may_move, names_versio
 from p2pmods.go.gomod.zipdirectory import read_directory
 from p2pmods.proxy.fetch.abandoned_queries import AbandonedQueries
 from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
@@ -313,7 +314,7 @@ class VersionLists:
             with suppress(StoreChanged):  # The request of `go` for this zip moves it into the store.
                 return await trio.to_thread.run_sync(_has_directory, self._ingester.from_store(copy), path)
         try:
-            result = await self._fetcher.get(key, cached_only=cached_only)
+            result = await self._fetcher.get(FetchRequest(key, cached_only=cached_only))
         except FetchFailed:
             return None
         return await trio.to_thread.run_sync(_has_directory, result, path)
@@ -408,7 +409,7 @@ class VersionLists:
         return replace(response, old=old)
 
     async def _read_cached_mod(self, module: ModuleVersion) -> bytes:
-        return (await self._fetcher.get(FileKey(module, FileKind.MOD), cached_only=True)).body or b""
+        return await self._fetcher.read(module, FileKind.MOD, cached_only=True)
 
     def _describe_old(self, path: str, query_key: str, body: bytes, cause: SourceError) -> OldAnswer | None:
         """Return None for an empty list, after which `go` requests `@latest`. Blocks."""
@@ -510,9 +511,7 @@ class VersionLists:
     async def _latest_listed(self, path: str) -> bytes:
         """Return the `.info` of the version that `go` would choose from the list. Raises MalformedData if none."""
         newest = await resolve_latest(path, (await self._list(path)).body, self._cooldown.read_mod)
-        result = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
-        assert result.body is not None
-        return result.body
+        return await self._fetcher.read(ModuleVersion(path, newest), FileKind.INFO)
 
     async def _remote_versions(
         self, path: str, query: str | None = None, *, kind: FileKind | None = None, is_outage: bool = True
@@ -563,9 +562,7 @@ class VersionLists:
                 version = await resolve_query(path, listed, read_mod, query_key)
         except (MalformedData, FetchFailed):
             raise self._all_denied(path, query_key, denied) from None
-        result = await self._fetcher.get(FileKey(ModuleVersion(path, version), FileKind.INFO))
-        assert result.body is not None
-        return result.body
+        return await self._fetcher.read(ModuleVersion(path, version), FileKind.INFO)
 
     def _all_denied(self, path: str, query_key: str, denied: dict[str, Mark]) -> FetchFailed:
         """Return the error for a request to which only the `denied` versions would be an answer."""
@@ -655,7 +652,7 @@ class VersionLists:
         assert newest is not None
         module = ModuleVersion(path, newest)
         with suppress(FetchFailed):
-            return (await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)).body or b""
+            return await self._fetcher.read(module, FileKind.INFO, cached_only=True)
         return format_info(synthesize_info(module))
 
     async def _find_known(self, path: str, remote: Collection[str]) -> _Known:

@@ -16,6 +16,7 @@ from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.transfer.messages import ManifestReply
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.private_module_verifier import mod_h1_from_zip
 from p2pmods.proxy.sharing.conflict_reports import ConflictReports
@@ -90,7 +91,7 @@ class ManifestSigner:
 
     async def _mod_h1_from_zip(self, module: ModuleVersion) -> str | None:
         with suppress(FetchFailed, StoreError, OSError):
-            result = await self._fetcher.get(FileKey(module, FileKind.ZIP), cached_only=True)
+            result = await self._fetcher.get(FetchRequest(FileKey(module, FileKind.ZIP), cached_only=True))
             file = os.fdopen(result.open(), "rb") if result.open is not None else io.BytesIO(result.body or b"")
             return await trio.to_thread.run_sync(mod_h1_from_zip, module, file)
         return None
@@ -109,7 +110,9 @@ class ManifestSigner:
         if pending is not None:
             return pending.h1 if pending.source in ORIGIN_SOURCES else None
         with suppress(FetchFailed, StoreError):
-            await self._fetcher.get(key, cached_only=True)  # This hashes a file that is only in Go's module cache.
+            await self._fetcher.get(
+                FetchRequest(key, cached_only=True)
+            )  # This hashes a file that is only in Go's module cache.
             rows = self._store.indexed_copies(key)
             for stored in rows:
                 is_direct_download = stored.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(
@@ -147,7 +150,7 @@ class ManifestSigner:
 
     async def _info(self, module: ModuleVersion) -> bytes:
         with suppress(FetchFailed, StoreError, MalformedData):
-            result = await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)
+            result = await self._fetcher.get(FetchRequest(FileKey(module, FileKind.INFO), cached_only=True))
             if result.body is not None:
                 return shared_info(result.body, with_origin=True)
         return format_info(synthesize_info(module))

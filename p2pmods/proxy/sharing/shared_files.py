@@ -21,6 +21,7 @@ from p2pmods.mesh.transfer.sender import OpenFile
 from p2pmods.protocol.transfer.messages import MAX_METADATA, GetMetadata, MetadataBody, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.store.datadir import fs
 
@@ -122,7 +123,7 @@ class SharedFiles:
             return False  # Without a cached proof, verifying would query the database with this user's settings.
         for key in changed:
             with suppress(FetchFailed, StoreError):
-                await self._fetcher.get(key, cached_only=True)
+                await self._fetcher.get(FetchRequest(key, cached_only=True))
         return bool(changed)
 
     def _has_changed(self, key: FileKey) -> bool:

@@ -11,6 +11,8 @@ from __future__ import annotations
 import math
 import time
 import zlib
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
@@ -22,7 +24,7 @@ import trio
 from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_fail_fast, is_for_guest
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.go.gomod.module import FileKey, escape_path, escape_version, unescape_path
+from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
 from p2pmods.sources.upstream.blocked_versions import Availability, PolicyClient
 from p2pmods.sources.upstream.errors import (
     MalwareRefusal,
@@ -45,8 +47,6 @@ from p2pmods.sources.upstream.sumdb import SumdbAccess
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from p2pmods.config.privacy import Privacy, Route
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -61,6 +61,8 @@ CONFIRMATION_TTL: Final = 3600.0  # seconds for which a file from a proxy shows 
 DEGRADED_DURATION: Final = 30.0  # seconds after a peer has had to stand in for the upstream
 
 T = TypeVar("T")
+FromProxy = Callable[["ProxyStep"], Awaitable[T]]
+FromVcs = Callable[["VersionControl"], Awaitable[T]]
 
 log = structlog.get_logger()
 
@@ -216,7 +218,9 @@ class Upstream:
 
         self._finished_at[key] = math.inf
         try:
-            return (await self._search(key.module.path, key.url_path, from_proxy, from_vcs))[0]
+            if key.kind is FileKind.INFO:
+                return (await self._search(key.module.path, key.url_path, from_proxy, from_vcs))[0]
+            return (await self._walk(self._route(key.module.path), from_proxy, from_vcs))[0]
         finally:
             self._finished_at[key] = trio.current_time()
 
@@ -369,21 +373,20 @@ class Upstream:
                 break
         return True
 
-    async def _search(
-        self,
-        path: str,
-        url: str,
-        from_proxy: Callable[[ProxyStep], Awaitable[T]],
-        from_vcs: Callable[[VersionControl], Awaitable[T]],
-    ) -> tuple[T, Source]:
-        """Try the GOPROXY list for `url`. A prefix probe stops where `go` would; see `prefix_search.py`."""
+    def _route(self, path: str) -> Route:
+        """Return where to request module `path` now. Raises UpstreamRefused if there is no safe place."""
         route = self._privacy.route(path)
         if route.problem is not None and not self.is_forced_offline:
             raise UpstreamRefused("upstream", route.problem.text, advice=route.problem.hint)
         self._clients_for(route.upstream)
+        return route
+
+    async def _search(self, path: str, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T]) -> tuple[T, Source]:
+        """Like `_walk`, for a `url` that may be a prefix probe and stop earlier; see `prefix_search.py`."""
+        route = self._route(path)
         probe, steps = current_probe(url), [step for step in route.upstream if step.kind != "off"]
         if probe is None or len(steps) < 2:
-            return await self._try_entries(route, from_proxy, from_vcs)
+            return await self._walk(route, from_proxy, from_vcs)
 
         async def request(step: ProxyStep, other_path: str) -> bytes:
             other = self._privacy.route(other_path)
@@ -394,69 +397,54 @@ class Upstream:
                 step, f"{escape_path(other_path)}/{probe.endpoint}", kind, client_env=client_env_for(other_path)
             )
 
-        return await probe.walk(lambda step: self._try_entries(route, step, from_vcs), from_proxy, request, steps)
+        return await probe.walk(lambda step: self._walk(route, step, from_vcs), from_proxy, request, steps)
 
-    async def _try_entries(
-        self,
-        route: Route,
-        from_proxy: Callable[[ProxyStep], Awaitable[T]],
-        from_vcs: Callable[[VersionControl], Awaitable[T]],
+    async def _walk(
+        self, route: Route, from_proxy: FromProxy[T], from_vcs: FromVcs[T], *, skips_silent: bool = True
     ) -> tuple[T, Source]:
         """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy.
 
         A silent proxy before a pipe would delay every request, so it is skipped unless no later entry can help.
         """
-        if self.is_forced_offline:
-            raise UpstreamUnavailable("upstream", self.reachability.offline_reason)
+        self._require_online()
         if not route.uses_proxies:
             return await self._from_vcs(from_vcs)
-        skipped: list[Unresponsive] = []
-
-        async def skip_if_silent(step: ProxyStep) -> T:
-            if not (self._has_fallback(step) and needs_answer()):
-                return await from_proxy(step)
-            try:
-                with fail_fast(SILENCE_TIMEOUT):
-                    return await from_proxy(step)
-            except Unresponsive as error:
-                skipped.append(error)
-                raise Unreachable(error.source, error.reason) from error
-
-        try:
-            return await self._walk(route.upstream, skip_if_silent, from_vcs)
-        except UpstreamFailed as error:
-            if not skipped or isinstance(error, MalwareRefusal):
-                raise
-        if is_fail_fast():
-            raise skipped[0]
-        return await self._walk(route.upstream, from_proxy, from_vcs)
-
-    async def _walk(
-        self,
-        steps: tuple[ProxyStep, ...],
-        from_proxy: Callable[[ProxyStep], Awaitable[T]],
-        from_vcs: Callable[[VersionControl], Awaitable[T]],
-    ) -> tuple[T, Source]:
         failures = StepFailures()
-        for step in steps:
+        skipped: Unresponsive | None = None
+        for step in route.upstream:
+            may_skip = skips_silent and step.url is not None and self._has_fallback(step) and needs_answer()
             try:
-                if step.kind == "direct":
-                    return await self._from_vcs(from_vcs)
-                if step.kind == "off":
-                    raise UpstreamNotFound("off", "module lookup disabled by GOPROXY=off")
-                result = await from_proxy(step)
+                if step.url is None:
+                    return await self._without_proxy(step, from_vcs)
+                with fail_fast(SILENCE_TIMEOUT) if may_skip else nullcontext():
+                    return await from_proxy(step), self._source(step)
             except UpstreamFailed as error:
+                if isinstance(error, Unresponsive) and may_skip:
+                    skipped = skipped or error
+                    failures.add(Unreachable(error.source, error.reason), direct=False)
+                    continue
                 if isinstance(error, Unresponsive) and is_fail_fast():
-                    raise  # only a request that has waited for this entry may move on to the next
-                failures.add(error, direct=step.kind == "direct" and current_context().may_use_vcs)
+                    raise skipped or error from None  # Only a request that has waited for an entry may pass it.
+                failures.add(error, direct=step.kind == "direct" and current_context().purpose.may_use_vcs)
                 if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
                     break
-            else:
-                return result, self._source(step)
-        raise failures.error()
+        if skipped is None or isinstance(failures.error(), MalwareRefusal):
+            raise failures.error()
+        if is_fail_fast():
+            raise skipped
+        return await self._walk(route, from_proxy, from_vcs, skips_silent=False)
 
-    async def _from_vcs(self, fetch: Callable[[VersionControl], Awaitable[T]]) -> tuple[T, Source]:
-        if not current_context().may_use_vcs:
+    def _require_online(self) -> None:
+        if self.is_forced_offline:
+            raise UpstreamUnavailable("upstream", self.reachability.offline_reason)
+
+    async def _without_proxy(self, step: ProxyStep, from_vcs: FromVcs[T]) -> tuple[T, Source]:
+        if step.kind == "off":
+            raise UpstreamNotFound("off", "module lookup disabled by GOPROXY=off")
+        return await self._from_vcs(from_vcs)
+
+    async def _from_vcs(self, fetch: FromVcs[T]) -> tuple[T, Source]:
+        if not current_context().purpose.may_use_vcs:
             raise UpstreamNotFound(_VCS, "not used for this client")
         if self._vcs is None:
             raise UpstreamUnavailable(_VCS, "the `go` command is required but was not found")

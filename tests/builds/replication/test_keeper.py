@@ -129,7 +129,7 @@ async def test_version_control_and_credential_commands_are_never_run(world, clus
     fetch_file = node.node.upstream.fetch_file
 
     async def record(*arguments, **options):
-        contexts.append((current_context().may_use_vcs, current_context().may_prompt))
+        contexts.append((current_context().purpose.may_use_vcs, current_context().purpose.may_prompt))
         return await fetch_file(*arguments, **options)
 
     monkeypatch.setattr(node.node.upstream, "fetch_file", record)

@@ -107,7 +107,7 @@ async def test_command_that_joins_a_background_fetch_makes_its_own_patient_attem
     restricted = []
 
     async def fail_if_restricted(key, *arguments, **options):
-        if str(key).endswith(".zip") and not current_context().may_use_vcs:
+        if str(key).endswith(".zip") and not current_context().purpose.may_use_vcs:
             restricted.append((has_waiting_client(), is_fail_fast()))
             await wait_until(has_waiting_client)
             raise Unresponsive("upstream", "no response yet")

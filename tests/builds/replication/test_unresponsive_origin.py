@@ -31,6 +31,7 @@ def silence(monkeypatch):
 
     def start_outage():
         monkeypatch.setattr(Upstream, "_search", search)
+        monkeypatch.setattr(Upstream, "fetch_file", lambda self, key, *_, **__: search(self, key.module.path))
         return awaited
 
     return start_outage

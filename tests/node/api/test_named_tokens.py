@@ -16,7 +16,7 @@ from p2pmods.builds.sessions.client_process import GoProcesses
 from p2pmods.config.tokens import Token, editing_tokens, hash_secret, new_secret
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.proxy.fetch.prefetch import Prefetcher
+from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.sources.upstream.errors import UpstreamNotFound
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.vcs.client import VersionControl
@@ -320,12 +320,12 @@ async def test_a_public_token_gets_no_file_that_differs_from_its_record(
 ) -> None:
     """The cache can have an unverified file under a public name until the node has compared it with the record."""
     world.publish()
-    secret, get = create(world, "ci"), Prefetcher.get
+    secret, get = create(world, "ci"), Fetcher.get
 
     async def get_other_content(*arguments: Any) -> Any:
         return replace(await get(*arguments), h1=hash_go_mod(b"module other\n"), proven=False)
 
-    monkeypatch.setattr(Prefetcher, "get", get_other_content)
+    monkeypatch.setattr(Fetcher, "get", get_other_content)
     async with world.node(**SERVER) as node:
         for kind in ("mod", "zip"):
             response = await node.file(WIDGET, kind, **bearer(secret))

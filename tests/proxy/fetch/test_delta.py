@@ -16,6 +16,7 @@ import trustme
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import DeltaLimits
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, make_module_zip
@@ -186,7 +187,7 @@ async def test_a_go_sum_hash_is_enough(upgrade: Upgrade) -> None:
     upgrade.publish(recorded=False)
     async with upgrade.world.node(**upgrade.settings, sumdb="off") as node:
         h1 = zip_h1(NEW, upgrade.world.zips[NEW])
-        assert (await node.node.fetcher.get(FileKey(NEW, FileKind.ZIP), h1=h1)).h1 == h1
+        assert (await node.node.fetcher.get(FetchRequest(FileKey(NEW, FileKind.ZIP), h1=h1))).h1 == h1
     assert upgrade.plain_downloads == 0
 
 

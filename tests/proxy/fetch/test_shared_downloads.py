@@ -8,6 +8,7 @@ import trio.testing
 
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.fetcher import Fetcher
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.testing import upstream_faults as faults
 from tests.polling import wait_until
 from tests.proxy.fetch.test_upstream_block_check import WIDGET_PREFIX, open_session
@@ -22,9 +23,9 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
     release, bodies, searches = trio.Event(), [], []
     search = Fetcher._search_remote
 
-    async def counted(fetcher, key, h1):
-        searches.append(h1)
-        return await search(fetcher, key, h1)
+    async def counted(fetcher, started):
+        searches.append(started.request)
+        return await search(fetcher, started)
 
     monkeypatch.setattr(Fetcher, "_search_remote", counted)
 
@@ -65,7 +66,7 @@ async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(
         await faults.send(exchange)
 
     async def request(get):
-        bodies.append((await get(fetchers[0], key)).body)
+        bodies.append((await get(fetchers[0], FetchRequest(key) if get is Fetcher.get else key)).body)
 
     monkeypatch.setattr(Fetcher, "__init__", remembered)
     world.upstream.fault(WIDGET_PREFIX + "mod", delayed)

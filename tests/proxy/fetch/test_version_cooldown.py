@@ -348,7 +348,7 @@ class DatedUpstream:
 
 def make_cooldown(days: int, published: DatedUpstream) -> Cooldown:
     class NoFiles:
-        async def get(self, key: object) -> object:
+        async def read(self, key: object, _kind: object) -> object:
             raise FetchFailed(str(key), FailureVerdict.NOT_FOUND, [NotFound("upstream", "not there")])
 
     return Cooldown(

@@ -205,9 +205,9 @@ async def test_changed_file_is_verified_again_only_if_its_record_is_cached(
     served.proof = proof() if is_recorded else None
     peer_files, requests = served.peer_files, []
 
-    async def get(key: FileKey, *, cached_only: bool) -> None:
+    async def get(request) -> None:
         await trio.lowlevel.checkpoint()
-        requests.append((key.kind, cached_only))
+        requests.append((request.key.kind, request.cached_only))
 
     def changed(_stored: StoredFile) -> int:
         raise StoreError("it changed")

@@ -7,6 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.manifest import Manifest, open_manifest, sign_manifest
 from tests.polling import wait_until
@@ -75,7 +76,7 @@ async def test_without_signers_a_go_sum_hash_is_enough_for_its_own_client(world)
     world.upstream.remove(SECRET)
     async with node(world, "new") as laptop:
         h1 = zip_h1(SECRET, world.zips[SECRET])
-        assert (await laptop.node.fetcher.get(FileKey(SECRET, FileKind.ZIP), h1=h1)).h1 == h1
+        assert (await laptop.node.fetcher.get(FetchRequest(FileKey(SECRET, FileKind.ZIP), h1=h1))).h1 == h1
         assert (await laptop.file(SECRET, "zip")).status_code == 404
 
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import (
     PeerError,
@@ -132,6 +131,7 @@ async def receive_by_hash(
     accept: Callable[[Spool, Source], Awaitable[FetchResult]],
     *,
     allow_relay: bool = True,
+    is_last_resort: bool = False,
     on_received: Callable[[int], None] | None = None,
 ) -> FetchResult | None:
     """Download the file with this hash from a peer, and return the result of `accept`.
@@ -139,10 +139,12 @@ async def receive_by_hash(
     Return None if no peer delivers it or it cannot be stored. A peer whose file is refused is banned, and the next
     one is tried, up to MAX_WRONG_RESPONSES. `accept` takes ownership of the spool unless it raises. With
     `allow_relay`, a team's directors (the nodes that accept connections) may fetch the file from nodes that this one
-    cannot reach.
+    cannot reach. A teammate whose battery is low is asked for a zip only if that `is_last_resort`.
     """
     digest = h1_digest(h1)
-    spared = _spared(mesh, key) if allow_relay else ()  # A relay is the last resort of another node.
+    # A `.mod` file costs hardly more to send than to refuse, and a relay is the last resort of another node.
+    is_justified = has_waiting_client() and (key.kind is not FileKind.ZIP or is_last_resort)
+    spared = mesh.spared() if allow_relay and not is_justified else ()
     rejected_peers: list[str] = []
     spool, found = ingester.spool(), None
     try:
@@ -167,12 +169,6 @@ async def receive_by_hash(
         if found is None:
             spool.discard()
     return found
-
-
-def _spared(mesh: Mesh, key: FileKey) -> frozenset[str]:
-    """Return the teammates to leave alone. Sending a `.mod` file costs them hardly more than refusing it."""
-    is_justified = has_waiting_client() and (key.kind is not FileKind.ZIP or current_context().is_last_resort)
-    return frozenset() if is_justified else mesh.spared()
 
 
 async def download_by_hash(ingester: Ingester, upstream: Upstream, key: FileKey, h1: str) -> FetchResult | None:

@@ -290,7 +290,9 @@ class PeerFetcher:
                 await self.metadata_from_any_peer(mod)
         raise Unavailable(PEERS, "no reachable peer has a verified copy")
 
-    async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> FetchResult | None:
+    async def by_hash(
+        self, key: FileKey, h1: str, *, is_offline: bool, is_last_resort: bool = False
+    ) -> FetchResult | None:
         """Request the `.mod` file or zip with the go.sum hash `h1` from neighbors in all swarms, or return None.
 
         With `is_offline`, a teammate's file is accepted without looking up its checksum record. Public peers are
@@ -310,7 +312,7 @@ class PeerFetcher:
                 if h1 not in [expected.h1 for expected in await self._prover.expected_hashes(key, is_required=True)]:
                     continue
                 accept = partial(self._ingest_proven, key)
-            found = await receive_by_hash(self._ingester, mesh, key, h1, accept)
+            found = await receive_by_hash(self._ingester, mesh, key, h1, accept, is_last_resort=is_last_resort)
             if found is not None:
                 return found
         return None

@@ -29,10 +29,13 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
+    from p2pmods.proxy.fetch.request import FetchRequest
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.proxy.ingest.spool import Spool
+
+    OnReceived = Callable[[int], None] | None
 
 
 class PrivateModuleFetcher:
@@ -55,19 +58,19 @@ class PrivateModuleFetcher:
         return next((mesh for mesh in self._meshes() if mesh.policy.is_team_module(path)), None)
 
     async def fetch(
-        self, mesh: Mesh, key: FileKey, h1: str | None, on_received: Callable[[int], None] | None = None
+        self, mesh: Mesh, request: FetchRequest, on_received: OnReceived = None, *, is_last_resort: bool = False
     ) -> FetchResult | None:
         """Return the file from a member of `mesh`, or None if no member delivers it.
 
-        `h1` is the hash in the client's go.sum, if that is known. Raises Refused if the manifests rule the file out.
+        Raises Refused if the manifests rule the file out.
         """
         asked = [mesh]
-        while (found := await self._fetch(asked[-1], key, h1, on_received)) is None:
+        while (found := await self._fetch(asked[-1], request, on_received, is_last_resort)) is None:
             # A team that is rotating its secret has two meshes for a while, and members leave the old one gradually.
             others = (
                 candidate
                 for candidate in self._meshes()
-                if candidate not in asked and candidate.policy.is_team_module(key.module.path)
+                if candidate not in asked and candidate.policy.is_team_module(request.key.module.path)
             )
             if (other := next(others, None)) is None:
                 break
@@ -93,7 +96,9 @@ class PrivateModuleFetcher:
         """Record that a build whose go.sum lists `h1` has received a file that was stored under that hash."""
         await self._manifests.accept_copy(key, h1)
 
-    async def fetch_copy(self, mesh: Mesh, key: FileKey, local: LocalByHash) -> FetchResult | None:
+    async def fetch_copy(
+        self, mesh: Mesh, key: FileKey, local: LocalByHash, *, is_last_resort: bool
+    ) -> FetchResult | None:
         """Return the file whose hash a copy's manifest lists, from this machine or a teammate. Raises Refused."""
         signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
         if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
@@ -105,15 +110,16 @@ class PrivateModuleFetcher:
             return await self._ingester.ingest_signed(key, spool.content(), source, signed)
 
         found = await local.promote_pinned(key, signed) or await receive_by_hash(
-            self._ingester, mesh, key, signed.h1, accept
+            self._ingester, mesh, key, signed.h1, accept, is_last_resort=is_last_resort
         )
         if found is not None:
             await self._manifests.record_from_teammate(key, signed.h1)
         return found
 
     async def _fetch(
-        self, mesh: Mesh, key: FileKey, h1: str | None, on_received: Callable[[int], None] | None
+        self, mesh: Mesh, request: FetchRequest, on_received: OnReceived, is_last_resort: bool
     ) -> FetchResult | None:
+        key, h1 = request.key, request.h1
         await mesh.zip_claims.wait_warmed_up()  # a node that has just started must discover its teammates first
         if key.kind is FileKind.INFO:
             return await self._fetch_info(mesh, key)
@@ -133,7 +139,9 @@ class PrivateModuleFetcher:
 
         if wanted is None:
             return None
-        found = await receive_by_hash(self._ingester, mesh, key, wanted, accept, on_received=on_received)
+        found = await receive_by_hash(
+            self._ingester, mesh, key, wanted, accept, is_last_resort=is_last_resort, on_received=on_received
+        )
         if found is not None and signed is not None:
             await self._manifests.record_from_teammate(key, signed.h1)
         return found

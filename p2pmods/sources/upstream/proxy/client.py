@@ -2,13 +2,11 @@
 
 A request passes through these layers of `ProxyClient`, from the outside in:
 
-1. `_request` waits for a concurrency slot, and a background zip also for the uplink. `_run` then checks the host's
-   circuit breaker, finds the credentials, and records the result.
-2. `_fetch_with_retries` retries temporary failures with backoff. A zip resumes where it stopped. The `go` command
-   never requests a range, so `_fetch` lets a plain request have the last word if a range request fails.
-3. `_attempt` turns connection errors into upstream errors, and reconnects if a body stalls.
-4. `_exchange_with_auth` repeats the request once with new credentials after a 4xx response.
-5. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
+1. `_request` waits for a concurrency slot, and a background zip also for the uplink. It checks the host's circuit
+   breaker, finds the credentials, and records the result.
+2. `_retry` repeats it with backoff after temporary failures. A zip resumes where it stopped.
+3. `_attempt` reconnects if a body stalls, and repeats the request once with new credentials after a 4xx response.
+4. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
 
 Most timeouts are suspended while a client is waiting (see `base/concurrency/waiting_clients.py`). That does not apply
 to anonymous requests, which the node makes on behalf of peers.
@@ -20,7 +18,7 @@ import math
 import os
 import random
 import time
-from contextlib import contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -121,6 +119,17 @@ class UpstreamRequest:
     def is_chosen_by_others(self) -> bool:
         """Whether the request is for a peer or a guest."""
         return self.anonymous or is_for_guest()
+
+    @property
+    def slots(self) -> AbstractAsyncContextManager[object]:
+        """The host's limit on concurrent requests of this kind."""
+        if self.priority is not None:
+            return self.host.guest_zip_slots if is_for_guest() else self.host.zip_slots
+        if isinstance(self.transfer, RangeProbe):
+            return self.host.probe_slots
+        if self.anonymous:
+            return self.host.peer_slots
+        return self.host.guest_slots if is_for_guest() else self.host.request_slots
 
     def charge_guests(self, *, requests: int = 0, size: int = 0) -> None:
         """Count a download for guests against their budget. Raises UpstreamUnavailable once that is spent."""
@@ -294,24 +303,21 @@ class ProxyClient:
         request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
-                await self._download_zip(request, base)
-                return
-            client_slots = host.guest_slots if is_for_guest() else host.request_slots
-            slots = host.peer_slots if anonymous else client_slots
-            async with host.probe_slots if isinstance(transfer, RangeProbe) else slots:
-                await self._run(request, base)
+                request.priority = ZipPriority(self.uplink)
+            while True:  # A zip occupies no slot while it gives way.
+                if request.priority is not None:
+                    await request.priority.wait()
+                with suppress(_GaveWay):
+                    async with request.slots:
+                        if request.priority is not None and request.priority.must_wait:
+                            continue
+                        started = await self._begin(request, base)
+                        with self._recording(request, started), suppress(BodyStarted):
+                            await self._retry(request)
+                        return
 
-    async def _download_zip(self, request: UpstreamRequest, base: str) -> None:
-        """Run the request whenever it may use the uplink. It occupies no slot while it gives way."""
-        priority = request.priority = ZipPriority(self.uplink)
-        while True:
-            await priority.wait()
-            with suppress(_GaveWay):
-                async with request.host.guest_zip_slots if is_for_guest() else request.host.zip_slots:
-                    if not priority.must_wait:
-                        return await self._run(request, base)
-
-    async def _run(self, request: UpstreamRequest, base: str) -> None:
+    async def _begin(self, request: UpstreamRequest, base: str) -> float:
+        """Check that the request may be sent, add its credentials, and return when it started."""
         url, anonymous = request.url, request.anonymous
         request.charge_guests(requests=1)
         started = trio.current_time()
@@ -331,9 +337,12 @@ class ProxyClient:
         request.may_renew_credentials = (
             not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
         )
+        return started
+
+    @contextmanager
+    def _recording(self, request: UpstreamRequest, started: float) -> Iterator[None]:
         try:
-            with suppress(BodyStarted):
-                await self._fetch(request)
+            yield
         except UpstreamFailed as error:
             self._record_result(request, error, started)
             raise
@@ -493,66 +502,64 @@ class ProxyClient:
         elif request.transfer.method != b"HEAD":  # Many proxies lack HEAD, so a GET follows and is counted instead.
             request.host.failed(error)
 
-    async def _fetch(self, request: UpstreamRequest) -> None:
-        try:
-            return await self._fetch_with_retries(request)
-        except UpstreamFailed as error:
-            if not request.is_ranged:
-                raise
-            request.transfer.give_up_ranges(error)
-        try:
-            await self._attempt_with_slot(request, RetrySchedule(self.limits, request.host.concurrency, self._random))
-        except Retryable as retryable:
-            raise retryable.error from retryable
+    async def _retry(self, request: UpstreamRequest) -> None:
+        """Retry with backoff until the file is complete, the attempts are used up, or the deadline has passed.
 
-    async def _fetch_with_retries(self, request: UpstreamRequest) -> None:
-        """Retry with backoff until the file is complete, the attempts are used up, or the deadline has passed."""
+        The `go` command never requests a range, so a plain request has the last word if a range request fails.
+        """
         retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
+        is_last = False
         while True:
             try:
-                return await self._attempt_with_slot(request, retries)
+                async with request.host.concurrency.slots:
+                    with _noting_throttling(request, retries):
+                        return await self._attempt(request)
             except Retryable as retryable:
-                now, client_is_waiting = trio.current_time(), has_waiting_client() and not request.anonymous
-                is_connection_lost = client_is_waiting and now < request.resume_deadline
-                is_in_outage = isinstance(retryable.error, Unreachable) and self.reachability.is_in_outage(
-                    request.url.authority
-                )
-                has_fallback = request.has_fallback or (request.transfer.has_plain_fallback and not retryable.delay)
-                delay = retries.next_delay(
-                    retryable,
-                    max_attempts=1
-                    if has_fallback and request.is_host_failure(retryable.error)
-                    else retryable.max_attempts,
-                    is_throttled=request.is_throttled(retryable.error),
-                    is_connection_lost=is_connection_lost,
-                )
-                if delay is None or (is_in_outage and not is_connection_lost):
+                if not is_last and await self._back_off(request, retries, retryable):
+                    continue
+                if is_last or not request.is_ranged:
                     raise retryable.error from retryable
-                if now + delay >= request.deadline and not client_is_waiting:
-                    raise retryable.error from retryable
-                if retryable.delay:
-                    request.transfer.on_rate_limited()
-                await trio.sleep(delay)
-                request.host.retries += 1
+                request.transfer.give_up_ranges(retryable.error)
+            except UpstreamFailed as error:
+                if is_last or not request.is_ranged:
+                    raise
+                request.transfer.give_up_ranges(error)
+            retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
+            is_last = True
 
-    async def _attempt_with_slot(self, request: UpstreamRequest, retries: RetrySchedule) -> None:
-        async with request.host.concurrency.slots:
-            try:
-                await self._attempt(request)
-            except Retryable as retryable:
-                if request.is_throttled(retryable.error):
-                    retries.record_throttled(now=trio.current_time())
-                raise
+    async def _back_off(self, request: UpstreamRequest, retries: RetrySchedule, retryable: Retryable) -> bool:
+        """Wait for the next attempt, or return False if there should be none."""
+        error = retryable.error
+        now = trio.current_time()
+        client_is_waiting = has_waiting_client() and not request.anonymous
+        is_connection_lost = client_is_waiting and now < request.resume_deadline
+        is_in_outage = isinstance(error, Unreachable) and self.reachability.is_in_outage(request.url.authority)
+        has_fallback = request.has_fallback or (request.transfer.has_plain_fallback and not retryable.delay)
+        delay = retries.next_delay(
+            retryable,
+            max_attempts=1 if has_fallback and request.is_host_failure(error) else retryable.max_attempts,
+            is_throttled=request.is_throttled(error),
+            is_connection_lost=is_connection_lost,
+        )
+        if delay is None or (is_in_outage and not is_connection_lost):
+            return False
+        if now + delay >= request.deadline and not client_is_waiting:
+            return False
+        if retryable.delay:
+            request.transfer.on_rate_limited()
+        await trio.sleep(delay)
+        request.host.retries += 1
+        return True
 
-    async def _attempt(self, request: UpstreamRequest) -> None:
+    @contextmanager
+    def _connection_errors(self, request: UpstreamRequest) -> Iterator[None]:
+        """Turn connection errors into upstream errors. A stalled body only ends the block."""
         try:
-            while True:
-                try:
-                    return await self._exchange_with_auth(request)
-                except _Stalled:
-                    if request.is_ranged and not request.has_data:
-                        raise UpstreamUnavailable(request.url.name, "the requested range did not arrive") from None
-                    request.stalls += 1
+            yield
+        except _Stalled:
+            if request.is_ranged and not request.has_data:
+                raise UpstreamUnavailable(request.url.name, "the requested range did not arrive") from None
+            request.stalls += 1
         except ConnectTimeout as error:
             raise unresponsive_error(request.url, error) from error
         except ConnectFailed as error:
@@ -566,20 +573,22 @@ class ProxyClient:
                 request.resume_deadline = trio.current_time() + self.limits.resume_timeout
             raise Retryable(UpstreamUnavailable(request.url.name, f"connection lost: {_describe(error)}")) from error
 
-    async def _exchange_with_auth(self, request: UpstreamRequest) -> None:
-        shortcut, request.transfer.shortcut = request.transfer.shortcut, None
-        if shortcut is not None:
-            with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
-                return await self._exchange(request, shortcut)
-        try:
-            await self._exchange(request)
-        except UpstreamFailed:
-            if not await self._renew_credentials(request):
-                raise
-            try:
-                await self._exchange(request)
-            finally:
-                await request.goauth.confirm(request.url.full_url, request.head.status if request.head else 0)
+    async def _attempt(self, request: UpstreamRequest) -> None:
+        while True:
+            with self._connection_errors(request):
+                shortcut, request.transfer.shortcut = request.transfer.shortcut, None
+                if shortcut is not None:
+                    with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
+                        return await self._exchange(request, shortcut)
+                try:
+                    return await self._exchange(request)
+                except UpstreamFailed:
+                    if not await self._renew_credentials(request):
+                        raise
+                try:
+                    return await self._exchange(request)
+                finally:
+                    await request.goauth.confirm(request.url.full_url, request.head.status if request.head else 0)
 
     async def _renew_credentials(self, request: UpstreamRequest) -> bool:
         """After a 4xx response, ask GOAUTH once for new credentials, like cmd/go/internal/web.get.
@@ -756,6 +765,16 @@ class ProxyClient:
             had_credentials=bool(request.url.credentials),
             refusal=refusal_type(head, text, request.path, request.redirect_target),
         )
+
+
+@contextmanager
+def _noting_throttling(request: UpstreamRequest, retries: RetrySchedule) -> Iterator[None]:
+    try:
+        yield
+    except Retryable as retryable:
+        if request.is_throttled(retryable.error):
+            retries.record_throttled(now=trio.current_time())
+        raise
 
 
 def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:

@@ -288,7 +288,7 @@ class GoAuth:
             raise ValueError(self._setting_error)
         if known is not None:
             return known
-        if not current_context().may_prompt:
+        if not current_context().purpose.may_prompt:
             raise ValueError("its command is not run in the background")
         async with self._lock:
             if not self._has_run:
@@ -300,7 +300,7 @@ class GoAuth:
         self._reload_settings()
         if self._setting_error or all(method.kind == "netrc" for method in self._methods):
             return None
-        if not current_context().may_prompt:
+        if not current_context().purpose.may_prompt:
             return None
         # When a login expires, many requests get a 401 at once. The lock makes the command prompt the user only once.
         async with self._lock if response.status == 401 else self._limiter:

@@ -13,7 +13,7 @@ import trio
 import trustme
 from structlog.testing import capture_logs
 
-from p2pmods.base.concurrency.request_context import unattended
+from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Refused
 from p2pmods.go.gocmd.run_go import find_go
@@ -241,11 +241,11 @@ async def test_background_requests_use_earlier_credentials_but_run_no_command(
     user.program("login", f"say('{secure.url}', 'Bearer mine')")
     user.goauth = "login"
     client = user.client()
-    with unattended(), pytest.raises(Refused, match="not run in the background"):
+    with working_for(FetchPurpose.BACKGROUND), pytest.raises(Refused, match="not run in the background"):
         await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     secure.fault("/", faults.status(401))
-    with unattended(), pytest.raises(Refused, match="401"):
+    with working_for(FetchPurpose.BACKGROUND), pytest.raises(Refused, match="401"):
         await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert (sent(secure), len(user.runs("login"))) == (["Bearer mine"] * 2, 1)
     client.close()
