@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -15,12 +14,13 @@ from p2pmods.cli.installer.service import lingering
 from p2pmods.go.gocmd.run_go import find_go
 from tests.cli.sandbox import Sandbox
 from tests.cli.thread_nodes import let_thread_nodes_stop_themselves, start_nodes_in_threads, stop_thread_nodes
+from tests.mac import python_path
 from tests.scripts import script
+from tests.service_managers import disable_service_managers
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
-
-ROOT = Path(__file__).parents[2]
+    from pathlib import Path
 
 
 @pytest.fixture(autouse=True)
@@ -39,13 +39,17 @@ def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: 
     monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(home / "local"))
     # In an empty GOCACHE, `go` would index and compile the standard library again for each test.
     monkeypatch.setenv("GOCACHE", str(tmp_path_factory.getbasetemp() / "go-build"))
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("PYTHONPATH", python_path())
     if os.name == "nt":  # Keep tests from removing the developer's own scheduled task.
         schtasks = script(tmp_path_factory.getbasetemp() / "system" / "schtasks", "sys.exit(1)")
         monkeypatch.setenv("PATH", str(schtasks.parent), prepend=";")
     if sys.platform == "linux":  # Keep tests from changing whether the developer's own account lingers.
         loginctl = script(tmp_path_factory.getbasetemp() / "system" / "loginctl", "sys.exit(1)")
         monkeypatch.setenv("PATH", str(loginctl.parent), prepend=":")
+    if sys.platform == "darwin":  # Keep tests from unloading the developer's own agent.
+        programs = tmp_path_factory.getbasetemp() / "system"
+        disable_service_managers(programs)
+        monkeypatch.setenv("PATH", str(programs), prepend=":")
     monkeypatch.setattr(lingering, "LINGER_DIRECTORY", tmp_path / "linger")
     monkeypatch.setattr(listen_port, "is_only_user", lambda _account: True)
     return home

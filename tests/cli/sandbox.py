@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 GREET = ModuleVersion("example.com/greet", "v1.0.0")
 COLOR = ModuleVersion("example.com/Colour/v2", "v2.3.1")
 NEWER = ModuleVersion("example.com/greet", "v1.1.0")
+CONFIG_HOME = "Library/Application Support" if sys.platform == "darwin" else ".config"  # below HOME, on POSIX
 
 
 class Sandbox:

@@ -11,6 +11,7 @@ import pytest
 from p2pmods.base.errors import UserError
 from p2pmods.cli.commands.machine import init
 from tests.cli.commands.machines import Machine
+from tests.service_managers import disable_service_managers
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -23,12 +24,10 @@ if TYPE_CHECKING:
 async def machine(
     sandbox: Sandbox, go_command: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Callable[..., Machine]]:
-    """A function that creates a machine. `systemctl` fails there, so its node runs in the background."""
-    systemctl = sandbox.home / "bin" / "systemctl"
-    systemctl.parent.mkdir()
-    systemctl.write_text("#!/bin/sh\nexit 1\n")
-    systemctl.chmod(0o700)
-    monkeypatch.setenv("PATH", str(systemctl.parent), prepend=os.pathsep)
+    """A function that creates a machine. It has no service manager, so its node runs in the background."""
+    programs = sandbox.home / "bin"
+    disable_service_managers(programs)
+    monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
     machines: list[Machine] = []
 
     def create(name: str = "ann") -> Machine:

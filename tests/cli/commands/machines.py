@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.installer.service.managers import Background
-from tests.cli.sandbox import Sandbox, User
+from tests.cli.sandbox import CONFIG_HOME, Sandbox, User
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -72,7 +72,7 @@ class Machine(User):
 
     def files(self) -> dict[str, bytes]:
         """Return the files of p2pmods and Go's settings, without Go's caches and telemetry."""
-        paths = [self.goenv, *self.data.rglob("*"), *(self.home / ".config" / "p2pmods").rglob("*")]
+        paths = [self.goenv, *self.data.rglob("*"), *(self.home / CONFIG_HOME / "p2pmods").rglob("*")]
         return {str(path): path.read_bytes() for path in paths if path.is_file()}
 
     def node(self) -> RunningNode | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import sys
 
 import pytest
 import trio
@@ -19,7 +18,7 @@ from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox
 from tests.polling import wait_until
 from tests.scripts import require_git
 
-needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")
+needs_posix = pytest.mark.posix("a shell script as the service manager")
 AUTHOR = {f"GIT_{role}_{key}": "a@example.com" for role in ("AUTHOR", "COMMITTER") for key in ("NAME", "EMAIL")}
 
 
@@ -127,7 +126,7 @@ async def test_only_the_module_cache_counts_once_goproxy_no_longer_has_the_node(
 
 
 @pytest.mark.slow
-@needs_linux
+@needs_posix
 @pytest.mark.go
 @pytest.mark.usefixtures("impatient")
 async def test_earlier_member_is_told_once_how_to_agree(machine):
@@ -145,7 +144,7 @@ async def test_earlier_member_is_told_once_how_to_agree(machine):
     await wait_until(has_agreed, interval=0.5)
 
 
-@needs_linux
+@needs_posix
 @pytest.mark.go
 @pytest.mark.waits
 @pytest.mark.usefixtures("node_processes")

@@ -13,6 +13,7 @@ import tempfile
 from pathlib import Path
 from xml.etree import ElementTree
 
+import psutil
 import pytest
 import trio
 
@@ -31,9 +32,10 @@ from p2pmods.cli.installer.service.managers import (
 from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
 from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit
 from tests.cli.runner import is_one_error, p2pmods_in_process
-from tests.cli.sandbox import Sandbox, read_until
+from tests.cli.sandbox import CONFIG_HOME, Sandbox, read_until
 from tests.polling import wait_until_sync
 from tests.scripts import script
+from tests.service_managers import fake_launchctl
 
 SYSTEMCTL = """#!{python}
 import shlex, subprocess, sys
@@ -46,29 +48,33 @@ if "show" in sys.argv:
     print("MainPID=17\\nRestart=always")
 """
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+on_posix = pytest.mark.posix("systemd or launchd")
 
 
 @pytest.fixture
 def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The path of the user's unit file. A fake `systemctl` on PATH starts the unit's command."""
+    """The path of the user's unit file or agent. A fake `systemctl` or `launchctl` on PATH starts its command."""
     unit = home / ".config" / "systemd" / "user" / "p2pmods.service"
     programs = home / "bin"
     programs.mkdir()
     (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
     (programs / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
+    if sys.platform == "darwin":
+        fake_launchctl(programs)
+        return home / "Library" / "LaunchAgents" / "p2pmods.plist"
     return unit
 
 
 @pytest.mark.slow
-@on_linux
+@on_posix
 async def test_service_saves_flags_without_exposing_secrets(sandbox: Sandbox, unit: Path) -> None:
     secret = f"office:{'5a' * 32}"
     try:
         done = await sandbox.p2pmods("service", "install", "--disk-limit", "5GB", "--swarm", secret)
         assert (done.status, done.err) == (0, "")
-        assert "enable-linger" in done.out
-        settings_path = sandbox.home / ".config" / "p2pmods" / "service.json"
+        assert ("enable-linger" in done.out) == (sys.platform == "linux")
+        settings_path = sandbox.home / CONFIG_HOME / "p2pmods" / "service.json"
         assert stat.S_IMODE(settings_path.stat().st_mode) == 0o600
         assert json.loads(settings_path.read_bytes())["flags"] == {
             "data": str(sandbox.data),
@@ -77,7 +83,7 @@ async def test_service_saves_flags_without_exposing_secrets(sandbox: Sandbox, un
         }
         assert secret not in unit.read_text()
         pid = json.loads((sandbox.data / "node.json").read_text())["pid"]
-        assert secret.encode() not in Path(f"/proc/{pid}/cmdline").read_bytes()
+        assert secret not in " ".join(psutil.Process(pid).cmdline())
         held = json.loads((await sandbox.p2pmods("status", "--json")).out)["held"]
         assert held["limit"] == 5_000_000_000
         state = json.loads((await sandbox.p2pmods("service", "status", "--json")).out)
@@ -89,7 +95,7 @@ async def test_service_saves_flags_without_exposing_secrets(sandbox: Sandbox, un
 
 
 @pytest.mark.slow
-@on_linux
+@on_posix
 async def test_remove_stops_the_node_and_keeps_the_data(sandbox: Sandbox, unit: Path) -> None:
     assert (await sandbox.p2pmods("service", "install")).status == 0
     removed = await sandbox.p2pmods("service", "remove")
@@ -102,7 +108,7 @@ async def test_remove_stops_the_node_and_keeps_the_data(sandbox: Sandbox, unit: 
 
 def config_entries(home: Path) -> list[str]:
     """Return the names in the user's configuration directory, except Go's own."""
-    return [path.name for path in (home / ".config").glob("*") if path.name != "go"]
+    return [path.name for path in (home / CONFIG_HOME).glob("*") if path.name != "go"]
 
 
 @pytest.fixture
@@ -125,11 +131,13 @@ async def test_install_without_systemd_leaves_nothing_and_gives_a_hint(
         assert "not installed" in (await sandbox.p2pmods("service", "remove")).out
 
 
-@on_linux
+@on_posix
 async def test_a_failed_install_leaves_nothing(sandbox: Sandbox, unit: Path) -> None:
-    systemctl = unit.parents[3] / "bin" / "systemctl"
+    systemctl = sandbox.home / "bin" / "systemctl"
+    script(systemctl.with_name("launchctl"), "sys.exit('bootstrap' in sys.argv)")
     systemctl.write_text('#!/bin/sh\n[ "$2" != restart ]\n')
     assert (await sandbox.p2pmods("service", "install")).status == 1
+    assert not unit.exists()
     assert config_entries(sandbox.home) == []
 
 
@@ -139,7 +147,7 @@ async def test_remove_cleans_up_after_an_earlier_release(sandbox: Sandbox, unit:
     wants.mkdir(parents=True)
     (wants / unit.name).symlink_to(unit)
     unit.write_text(systemd_unit(["/gone/python", "up"]))
-    settings_path = sandbox.home / ".config" / "p2pmods" / "service.json"
+    settings_path = sandbox.home / CONFIG_HOME / "p2pmods" / "service.json"
     settings_path.parent.mkdir()
     for text in ('{"flags": {"data": "/gone"}, "environ": {"GOPROXY": "x"}}', "{"):
         settings_path.parent.mkdir(exist_ok=True)

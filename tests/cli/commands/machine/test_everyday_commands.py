@@ -29,6 +29,7 @@ from p2pmods.protocol.replication.needs import Need
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.sandbox import COLOR, GREET, NEWER
 from tests.scripts import script
+from tests.service_managers import fake_launchctl
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
-    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+    pytest.mark.posix("a shell script as the service manager"),
 ]
 
 TEAM = ("team", "create", "office", "--private", "git.corp.example")
@@ -169,6 +170,23 @@ async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
     assert read_env_file(ann.goenv) == set_up
 
 
+@pytest.mark.skipif(sys.platform != "darwin", reason="launchd")
+async def test_off_removes_the_agent_and_on_restores_it(ann: Machine, home: Path) -> None:
+    fake_launchctl(home / "bin")
+    await ann.set_up("init")
+    agent = ann.home / "Library" / "LaunchAgents" / "p2pmods.plist"
+    installed = agent.read_bytes()
+    await succeed(ann, "off")
+    assert not agent.exists()
+    assert ann.node() is None
+    await succeed(ann, "on")
+    assert agent.read_bytes() == installed
+    await succeed(ann, "stop")
+    await succeed(ann, "start")
+    assert ann.node() is not None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd")
 async def test_off_removes_the_units_and_on_restores_them(
     ann: Machine, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

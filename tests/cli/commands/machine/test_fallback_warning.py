@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from typing import Any
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
-    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+    pytest.mark.posix("a shell script as the service manager"),
 ]
 WARNING = "does not serve the checksum database"
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 import tempfile
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 
     from tests.cli.commands.machines import Machine
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script")]
+pytestmark = [pytest.mark.go, pytest.mark.posix("a shell script as the service manager")]
 
 SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")  # `go` resolves this path without contacting the host.
 TEAM = PrivateSwarm("office", b"\x5a" * 32, patterns=Patterns("git.corp.example"))

@@ -12,7 +12,7 @@ import trio
 from p2pmods.base.errors import Unavailable
 from p2pmods.base.system import macos
 from p2pmods.cli.installer.go.editor import read_env_file
-from p2pmods.cli.installer.service.managers import Background, Systemd
+from p2pmods.cli.installer.service.managers import Background, Launchd, Systemd
 from p2pmods.cli.installer.service.settings import saved_settings
 from p2pmods.node import gonoproxy_guard
 from p2pmods.node.control import reach
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
-    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+    pytest.mark.posix("a shell script as the service manager"),
 ]
 
 TEAM = ("team", "create", "office", "--private", "git.corp.example")
@@ -45,8 +45,21 @@ def ann(machine: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 def service_manager(ann: Machine, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A service manager without socket activation."""
     script(home / "bin" / "systemctl", "pass")
+    script(home / "bin" / "launchctl", "pass")
+    install_agent = Launchd.install
+
+    def start_node(_manager: object) -> None:
+        Background(saved_settings()).restart()
+
+    def install_and_start(manager: Launchd, *arguments: Any) -> str:
+        agent = install_agent(manager, *arguments)
+        start_node(manager)
+        return agent
+
+    monkeypatch.setattr(Launchd, "install", install_and_start)
+    monkeypatch.setattr(Launchd, "restart", start_node)
     monkeypatch.setattr(Systemd, "can_hold_socket", False)
-    monkeypatch.setattr(Systemd, "restart", lambda _self: Background(saved_settings()).restart())
+    monkeypatch.setattr(Systemd, "restart", start_node)
 
 
 def cut_off(monkeypatch: pytest.MonkeyPatch, cause: str, applies: Callable[[], bool]) -> None:
@@ -132,7 +145,7 @@ async def test_on_keeps_a_list_that_the_user_has_extended(ann: Machine) -> None:
 
 async def test_on_restores_a_deleted_service(ann: Machine, service_manager: None) -> None:
     await ann.set_up("init")
-    (unit,) = ann.home.rglob("p2pmods.service")
+    (unit,) = ann.home.rglob("p2pmods.plist" if sys.platform == "darwin" else "p2pmods.service")
     unit.unlink()
     assert "as a service" in "".join(await ann.repairs())
     await ann.run("on")
@@ -167,7 +180,10 @@ async def test_a_service_that_macos_denies_gives_way_to_a_background_node(
         cut_off(patch, macos.NO_ROUTE, is_service)
         out = (await ann.run("on")).out if is_denied_later else await ann.set_up(*TEAM)
     assert "until you log out" in out
-    assert (list(ann.home.rglob("p2pmods.service")), await ann.go_env("GONOPROXY")) == ([], "p2pmods")
+    assert (
+        list(ann.home.rglob("p2pmods.plist" if sys.platform == "darwin" else "p2pmods.service")),
+        await ann.go_env("GONOPROXY"),
+    ) == ([], "p2pmods")
     assert "running as a service" in await ann.set_up("init")
 
 

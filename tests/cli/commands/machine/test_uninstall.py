@@ -17,16 +17,18 @@ from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
 from tests.cli.commands.lifecycle.test_service import SYSTEMCTL
 from tests.cli.runner import answer, p2pmods_in_process
-from tests.cli.sandbox import GREET, Sandbox, read_until
+from tests.cli.sandbox import CONFIG_HOME, GREET, Sandbox, read_until
+from tests.service_managers import fake_launchctl
 
 
 @pytest.fixture
 def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
-    """An environment in which `go` keeps its settings in this home directory, and a fake systemd runs services."""
+    """An environment in which `go` keeps its settings in this home directory, and a fake manager runs services."""
     unit, programs = home / ".config" / "systemd" / "user" / "p2pmods.service", home / "bin"
     programs.mkdir()
     (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
     (programs / "systemctl").chmod(0o755)
+    fake_launchctl(programs)
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
     return {
         "GOENV": str(home / "goenv"),
@@ -37,14 +39,15 @@ def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 
 
 def files_below(home: Path) -> set[str]:
-    ignored = ("bin", "goenv", "go", ".config/go", ".cache", "roaming")
+    ignored = ("bin", "goenv", "go", ".config/go", f"{CONFIG_HOME}/go", ".cache", "roaming")
+    shared = {".config", "Library", "Library/Application Support", "Library/LaunchAgents"}
     found = {str(path.relative_to(home)) for path in home.rglob("*")}
-    return {name for name in found if not name.startswith(ignored) and name != ".config"}
+    return {name for name in found - shared if not name.startswith(ignored)}
 
 
 @pytest.mark.slow
 @pytest.mark.go
-@pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+@pytest.mark.posix("systemd or launchd")
 async def test_uninstall_leaves_nothing_behind(
     sandbox: Sandbox, env: dict[str, str], home: Path, go_command: Path
 ) -> None:
@@ -57,7 +60,7 @@ async def test_uninstall_leaves_nothing_behind(
     assert (await sandbox.p2pmods("setup", **env)).status == 0
     assert (await sandbox.p2pmods("get", str(GREET), **listen)).status == 0
     assert "git.corp.example" in Path(env["GOENV"]).read_text()
-    (home / ".config" / "p2pmods" / "config.toml").write_text("offline = true\n")
+    (home / CONFIG_HOME / "p2pmods" / "config.toml").write_text("offline = true\n")
     done = await sandbox.p2pmods("uninstall", "--yes", **env)
     assert (done.status, done.err) == (0, "")
     assert "hint: remove the program itself" in done.out.splitlines()[-1]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.polling import wait_until
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
-    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+    pytest.mark.posix("a shell script as the service manager"),
 ]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 
 import pytest
 
@@ -14,7 +13,7 @@ from tests.cli.sandbox import GREET
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
-    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+    pytest.mark.posix("a shell script as the service manager"),
 ]
 UNKNOWN = "the policy of team office is unknown"
 PREVIOUS = "so the previous one applies"

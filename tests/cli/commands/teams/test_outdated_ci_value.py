@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 import pytest
 
 from tests.cli.commands.teams.test_team import create, fails, succeeds
@@ -11,7 +9,7 @@ from tests.cli.commands.teams.test_team import create, fails, succeeds
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
-    pytest.mark.skipif(sys.platform != "linux", reason="replaces systemd with a script"),
+    pytest.mark.posix("a shell script as the service manager"),
 ]
 
 

@@ -1,0 +1,70 @@
+"""Make p2pmods and its tests see macOS 15, in every Python process that has this directory on its PYTHONPATH.
+
+The standard library, trio and psutil still see Linux, because they have to work with its kernel.
+"""
+
+import ctypes
+import errno
+import fcntl
+import os
+import platform
+import socket
+import sys
+import time
+from types import ModuleType, SimpleNamespace
+
+PACKAGES_ON_MACOS = ("p2pmods", "platformdirs", "tests")
+LINUX_ONLY = {
+    socket: ("MSG_MORE", "TCP_CORK", "TCP_CONGESTION"),
+    time: ("CLOCK_BOOTTIME",),
+    os: ("memfd_create", "posix_fadvise", "posix_fallocate", "sched_getaffinity"),
+}
+
+
+class MacSys(ModuleType):
+    """The `sys` module, with a `platform` that depends on the package that reads it."""
+
+    @property
+    def platform(self):
+        actual = vars(self)["platform"]
+        reader = sys._getframe(1).f_globals.get("__package__") or ""
+        is_on_macos = reader.partition(".")[0] in PACKAGES_ON_MACOS
+        return "darwin" if is_on_macos and actual == "linux" else actual
+
+    @platform.setter
+    def platform(self, value):
+        vars(self)["platform"] = value
+
+
+class MacLibrary(ctypes.CDLL):
+    """A shared library. libSystem reports that launchd has no socket for this process."""
+
+    def __new__(cls, name, *_arguments, **_options):
+        if name == "/usr/lib/libSystem.B.dylib":
+            return SimpleNamespace(launch_activate_socket=lambda *_: errno.ENOENT)
+        return super().__new__(cls)
+
+
+def refuse_other_loopback_addresses(event, arguments):
+    """Allow only 127.0.0.1, whereas Linux has all of 127.0.0.0/8."""
+    if event != "socket.bind" or not isinstance(arguments[1], tuple):
+        return
+    host = os.fsdecode(arguments[1][0]) if arguments[0].family == socket.AF_INET else ""
+    if host.startswith("127.") and host != "127.0.0.1":
+        raise OSError(errno.EADDRNOTAVAIL, "Can't assign requested address")
+
+
+def hide_linux_features():
+    for module, names in LINUX_ONLY.items():
+        for name in names:
+            vars(module).pop(name, None)
+            if name in getattr(module, "__all__", ()):
+                module.__all__.remove(name)
+
+
+sys.__class__ = MacSys
+ctypes.CDLL = MacLibrary
+platform.release = lambda: "24.0.0"
+fcntl.F_FULLFSYNC = 51  # Linux answers EINVAL, as a network share may on macOS.
+sys.addaudithook(refuse_other_loopback_addresses)
+hide_linux_features()
