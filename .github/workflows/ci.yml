@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint docs oldest, tests, slow, binary live s3 windows]
+        stages: [lint docs oldest mac, tests, slow, binary live s3 windows]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
@@ -27,7 +27,7 @@ jobs:
           python-version: "3.11"
       - run: .ci/run ${{ matrix.stages }}
 
-  # The README's test command, with the newest Python and the newest dependencies.
+  # The README's test command and the smoke test, with the newest Python and the newest dependencies.
   platforms:
     strategy:
       fail-fast: false
@@ -43,7 +43,15 @@ jobs:
           check-latest: true
       - run: python -m pip install -e ".[test]"
       - run: python -m p2pmods demo
+      - name: Start systemd for the runner's account, which has no login session
+        if: runner.os == 'Linux'
+        run: |
+          sudo loginctl enable-linger "$USER"
+          sudo systemctl start "user@$UID.service"
+          echo "XDG_RUNTIME_DIR=/run/user/$UID" >>"$GITHUB_ENV"
+      - run: python -m tests.smoke --require-service
       - run: python -m pytest
+        if: ${{ !cancelled() }}
 
   coverage:
     runs-on: ubuntu-latest
