@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import sys
 import webbrowser
 from functools import partial
 from typing import TYPE_CHECKING
@@ -52,6 +53,8 @@ async def test_browser_gets_a_link_that_opens_the_dashboard(world: World, opened
 @pytest.mark.parametrize("environ", [{"SSH_CONNECTION": "10.0.0.1 1 10.0.0.2 22"}, {"DISPLAY": ""}])
 @pytest.mark.posix("a machine without a display")
 async def test_link_is_printed_without_a_display(world: World, opened: list[str], environ: dict[str, str]) -> None:
+    if sys.platform == "darwin" and "DISPLAY" in environ:
+        pytest.skip("macOS opens a browser without DISPLAY")
     async with world.node() as node:
         result = await run(node, **environ)
         assert "ssh -L" in result.err
