@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import sys
 import webbrowser
 from functools import partial
 from typing import TYPE_CHECKING
