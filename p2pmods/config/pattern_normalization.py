@@ -158,8 +158,9 @@ def is_via_node(gonoproxy: str) -> bool:
     return VIA_NODE in gonoproxy.split(",")
 
 
-def without_via_node(gonoproxy: str, goprivate: str) -> str:
+def without_via_node(gonoproxy: str, *goprivate: str) -> str:
     """Return the value that GONOPROXY would have without p2pmods. VIA_NODE stands for its default, GOPRIVATE."""
     if gonoproxy == VIA_NODE:
         return ""
-    return ",".join(filter(None, (goprivate if item == VIA_NODE else item for item in gonoproxy.split(","))))
+    default = ",".join(dict.fromkeys(filter(None, goprivate)))  # The saved value and an exported one may differ.
+    return ",".join(filter(None, (default if item == VIA_NODE else item for item in gonoproxy.split(","))))

@@ -2,7 +2,7 @@
 
 That value makes `go` request private modules through GOPROXY. After `go env -w GOPROXY=…`, it would send their paths
 to the new proxy. The guard removes only that value, and `p2pmods on` restores it. If the user has added patterns to
-the value, they stay, along with those of GOPRIVATE.
+the value, they stay along with those of GOPRIVATE, and the list is the user's own from then on.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class GonoproxyGuard:
             content = await trio.to_thread.run_sync(read_regular, file, MAX_ENV_FILE_SIZE)
             await trio.sleep(SETTLE_DELAY)
             if self._is_exposed(parse_env_file(content)) and await trio.to_thread.run_sync(
-                remove_line, file, content
+                remove_line, file, content, self._settings.get("GOPRIVATE")
             ):
                 self.has_withdrawn = True
                 log.warning("removed GONOPROXY from Go's settings, because the node is no longer the only proxy")
@@ -79,13 +79,13 @@ class GonoproxyGuard:
             self._has_failed = True
 
 
-def remove_line(file: Path, expected: bytes) -> bool:
+def remove_line(file: Path, expected: bytes, goprivate: str = "") -> bool:
     """Remove the line if the file still has the `expected` content, and return whether it did. Raises OSError.
 
     Editing in place keeps the file's mode and links, and leaves another writer far less time than `go env -u` would.
     """
     saved = parse_env_file(expected)
-    rest = without_via_node(saved.get("GONOPROXY", "").strip(), saved.get("GOPRIVATE", "").strip())
+    rest = without_via_node(saved.get("GONOPROXY", "").strip(), saved.get("GOPRIVATE", "").strip(), goprivate)
     line = f"GONOPROXY={rest}\n".encode(errors="surrogateescape") if rest else b""
     content = _OWN_LINE.sub(lambda _: line, expected)
     with file.open("r+b") as stream:

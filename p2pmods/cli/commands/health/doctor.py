@@ -40,6 +40,7 @@ from p2pmods.config.pattern_normalization import (
     go_pattern_problem,
     is_via_node,
     normalize_patterns,
+    without_via_node,
 )
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.rule_warnings import rule_warnings
@@ -328,7 +329,8 @@ def check_goproxy(
     shown = printable(redacted_value(value, config), 300)
     if state.get("exposes_private"):
         text = f"GONOPROXY={VIA_NODE} makes `go` send private module paths to {shown}"
-        command = go_reset_command("GONOPROXY", is_via_node)
+        rest = without_via_node(go.get("GONOPROXY", ""), go.get("GOPRIVATE", ""))
+        command = go_set_command("GONOPROXY", rest) if rest else go_reset_command("GONOPROXY", is_via_node)
         if is_strict(config.data, os.environ):  # Only this shell's variable differs from the setup.
             advice = f"run `unset GOPROXY` to use the node again, or `{command}` to keep that proxy"
             return failed("GOPROXY", f"the GOPROXY variable bypasses the node, and {text}", advice)

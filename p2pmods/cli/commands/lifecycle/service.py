@@ -154,7 +154,7 @@ def remove() -> None:
 
 
 def start_quietly() -> None:
-    """Unlike `p2pmods start`, this prints nothing, and does nothing while p2pmods is off.
+    """Unlike `p2pmods start`, this prints only problems, and does nothing while p2pmods is off.
 
     Examples:
       p2pmods service start

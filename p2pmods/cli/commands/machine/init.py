@@ -44,7 +44,7 @@ from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.installer.service.environment import variable_problems
 from p2pmods.cli.installer.service.managers import background_advice
-from p2pmods.cli.installer.service.settings import settings_for
+from p2pmods.cli.installer.service.settings import saved_settings, settings_file, settings_for
 from p2pmods.cli.options import (
     TEAM_HELP,
     Flags,
@@ -243,10 +243,13 @@ def repeat_for_team(flags: Flags, team_name: str | None, *, public: bool | None,
     """
     config = load_settings(flags, show_notices=False)
     memberships = read_memberships(config)
+    has_service = settings_for(config.data) or (settings_file().exists() and not saved_settings())  # even if damaged
     # On a new machine, a setup without a team would share with the whole network.
-    if not (is_set_up_or_in_team(config.data) or is_off(config.data) or settings_for(config.data)):
+    if not (is_set_up_or_in_team(config.data) or is_off(config.data) or has_service):
         raise UserError("p2pmods is not set up yet", hint=setup_hint())
-    if team_name is not None or public is not None or len(memberships.teams) == 1 or memberships.unset_team:
+    if memberships.unset_team and not memberships.teams:
+        raise UserError(str(memberships.unset_team))
+    if team_name or public is not None or (len(memberships.teams) == 1 and config.mesh and config.sumdb):
         team_name = choose_team(config.data, team_name).name
     request = Request(flags, team_name, public=memberships.public if public is None else public)
     set_up_machine(request, skip_confirmation=skip_confirmation)

@@ -129,9 +129,10 @@ class Plan:
                     "and which ones your `go` commands used in the last 30 days. Keep copies of theirs, so that "
                     "builds work while a teammate is offline (--replicate own keeps only yours)."
                 )
+        is_new = bool(self.service.lines) or not self.go.is_empty
         if self.public is False:
             yield "Let only teammates connect to the node (--public also shares public modules with the whole LAN)."
-        elif self.public or (self.team is None and self.service.lines and _is_open(self.service.config)):
+        elif self.public or (self.team is None and is_new and _is_open(self.service.config)):
             yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
 
     def go_steps(self) -> Iterator[str]:

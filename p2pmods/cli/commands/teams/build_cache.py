@@ -11,6 +11,7 @@ import click
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.commands.teams.team_plan import setup_advice
 from p2pmods.cli.installer.build_cache import has_trimpath, turn_on, undo
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
@@ -160,7 +161,7 @@ def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str
     if node["api"] is not None and not node["go"]["uses_node"]:
         yield (
             f"`go` does not use the node, so only builds under `{suggest('run')}` share packages\n"
-            f"hint: run `{suggest('team setup')}` to include all builds"
+            f"hint: {setup_advice(data, 'include all builds')}"
         )
 
 

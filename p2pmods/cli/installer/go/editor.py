@@ -62,6 +62,7 @@ class GoState:
     added: Mapping[str, list[str]]
     record: SetupRecord | None
     damage: BrokenFile | None = None
+    goprivate: str = ""  # this shell's variable
 
     @property
     def setup(self) -> SetupRecord | None:
@@ -164,7 +165,8 @@ def read_state(data: Path, environ: Mapping[str, str]) -> GoState:
     file, settings = Path(values["GOENV"]), saved_settings(environ)
     saved = {name: settings.get(name) for name in GO_NAMES}
     goproxy = values.get("GOPROXY", "")
-    return GoState(data, go, file, goproxy, read_env_file(file), saved, read_added(data), record, damage)
+    goprivate = environ.get("GOPRIVATE", "")
+    return GoState(data, go, file, goproxy, read_env_file(file), saved, read_added(data), record, damage, goprivate)
 
 
 def _go_env(go: Path, environ: Mapping[str, str]) -> Mapping[str, str]:
@@ -217,7 +219,7 @@ def plan(state: GoState, wanted: Wanted) -> Change:
     for name in GO_NAMES:
         old = state.saved[name]
         is_withdrawn = name == "GONOPROXY" and is_via_node(old) and old != VIA_NODE and not is_strict
-        items = without_via_node(old, state.saved["GOPRIVATE"]) if is_withdrawn else old
+        items = without_via_node(old, state.saved["GOPRIVATE"], state.goprivate) if is_withdrawn else old
         earlier = [*state.added[name], *(state.added["GOPRIVATE"] if is_withdrawn else ())]
         ours = [item for item in earlier if wanted.private.matches(item) or wanted.kept.matches(item)]
         rest = ",".join(item for item in items.split(",") if item in ours or item not in earlier)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.installer.go.editor import Stage
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import VIA_NODE, is_via_node, without_via_node
 from p2pmods.config.setup_record import FILE_NAME, TOKEN_PATTERN
 from p2pmods.go.gomod.goproxy import redact_goproxy
 
@@ -77,6 +77,8 @@ def private_lists_to_restore(change: Change) -> dict[str, str | None]:
         lists.pop("GONOPROXY", None)
         if change.record is not None and change.record.strict:
             lists["GONOPROXY"] = "" if file.get("GONOPROXY") == "" else None
+    elif is_via_node(file["GONOPROXY"]):
+        lists["GONOPROXY"] = without_via_node(file["GONOPROXY"], file.get("GOPRIVATE", ""), change.state.goprivate)
     return lists
 
 

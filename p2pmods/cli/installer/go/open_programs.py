@@ -18,7 +18,7 @@ from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.cli.terminal.output import first_few
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import VIA_NODE, is_via_node
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.config.values import Address
@@ -51,7 +51,7 @@ class SavedSettings:
             return None
         if _STRICT_URL.fullmatch(goproxy):
             return _FAILS
-        if (environ.get("GONOPROXY") or self.values.get("GONOPROXY")) != VIA_NODE:
+        if not is_via_node(environ.get("GONOPROXY") or self.values.get("GONOPROXY", "")):
             return None
         node = SelfAddresses(Address("", 0), self.record.node if self.record else None)
         with suppress(MalformedData):

@@ -134,7 +134,7 @@ async def test_earlier_member_is_told_once_how_to_agree(machine):
     ann.env["P2PMODS_REPLICATE"] = ""
     assert (await ann.run("swarm", "join", format_invite(TEAM))).status == 0
     await ann.set_up("init")
-    assert [("init office` again" in (await ann.run("status")).out) for _ in range(2)] == [True, False]
+    assert [("team setup --team office`" in (await ann.run("status")).out) for _ in range(2)] == [True, False]
     assert json.loads((await ann.run("status", "--json")).out)["projects"]["replication"]["mode"] == "own"
     assert "teammates" in await ann.set_up("init", "office")
 

@@ -117,6 +117,13 @@ async def test_private_paths_stay_private_after_a_script_has_extended_gonoproxy(
     assert await ann.go_env("GONOPROXY") == f"{await ann.go_env('GOPRIVATE')},extra.example"
 
 
+async def test_an_extended_gonoproxy_keeps_an_exported_goprivate(ann: Machine) -> None:
+    await ann.set_up(*TEAM)
+    await ann.go_env("-w", "GONOPROXY=p2pmods,extra.example")
+    await ann.set_up("uninstall", GOPRIVATE="shell.example")
+    assert read_env_file(ann.goenv)["GONOPROXY"] == "shell.example,extra.example"
+
+
 async def test_team_setup_repeats_a_setup_without_a_team_but_never_opens_a_new_machine(ann: Machine) -> None:
     done = await ann.run("team", "setup", "--yes")
     assert (done.status, "p2pmods join INVITE" in done.err, ann.node()) == (1, True, None)

@@ -13,7 +13,6 @@ import trio
 
 from p2pmods.cli.commands.teams.build_cache import turn_on
 from p2pmods.cli.installer.build_cache import add_trimpath
-from p2pmods.cli.installer.rollback import Rollback
 from p2pmods.config.build_cache_switch import is_on
 from tests.builds.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import answer, p2pmods_in_process
@@ -107,8 +106,8 @@ def test_hint_explains_how_to_share_dependencies(tmp_path, env, flags, variable,
     assert (tmp_path / "env").exists() is bool(flags)
 
 
-@pytest.mark.parametrize("before", [None, [], ["--trimpath"]])
-def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, monkeypatch, before):
+@pytest.mark.parametrize("before", [None, []])
+def test_an_interrupted_turning_on_is_reverted_exactly(tmp_path, env, monkeypatch, before):
     def state():
         return [file.read_text() if file.exists() else None for file in (tmp_path / "env", switch)]
 
@@ -122,17 +121,16 @@ def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, mo
         p2pmods_in_process("build-cache", "on", *before, env=env)
     for name, value in env.items():
         monkeypatch.setenv(name, value)
-    expected, rollback = state(), Rollback()
-    turn_on(switch.parent, rollback, trimpath=True)
-    assert is_on(switch.parent)
-    assert (tmp_path / "env").read_text() == "GOFLAGS=-mod=mod -trimpath\n"
-    assert rollback.run() == []
+    expected = state()
+    with monkeypatch.context() as patch:
+        patch.setattr("p2pmods.cli.installer.build_cache.add_trimpath", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            turn_on(switch.parent, trimpath=True)
     assert state() == expected
-    if not before:
-        monkeypatch.setattr("p2pmods.cli.installer.build_cache.add_trimpath", interrupt)
-        with pytest.raises(KeyboardInterrupt), rollback:
-            turn_on(switch.parent, rollback, trimpath=True)
-        assert state() == expected
+    for _ in range(2):
+        turn_on(switch.parent, trimpath=True)
+        assert is_on(switch.parent)
+        assert (tmp_path / "env").read_text() == "GOFLAGS=-mod=mod -trimpath\n"
 
 
 def test_status_says_why_nothing_is_shared_without_a_node(tmp_path, env):

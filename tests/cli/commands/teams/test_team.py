@@ -109,7 +109,7 @@ async def test_a_leaked_invite_is_replaced(machine):
 
 async def test_setup_repairs_gos_settings_and_never_creates_a_team(machine):
     ann = machine("ann")
-    assert "not in a team" in await fails(ann, "team", "setup", "--yes")
+    assert "not set up yet" in await fails(ann, "team", "setup", "--yes")
     await create(ann, "--private", "git.corp.example", "--public")
     teams = read_joined_swarms(ann.data)
     assert "not in a team named ofice" in await fails(ann, "team", "setup", "--team", "ofice", "--yes")
