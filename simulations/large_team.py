@@ -122,11 +122,17 @@ class Member:
         self.on = self._handlers.__setitem__
         self.handler_for = self._handlers.get
         self.is_team_module = self.is_serving_over = lambda _: True
-        self.is_over_vpn = lambda node: team.members[node].is_remote
         this: Any = self
         bans = PeerBans(node_id, self.linked)
-        self.holders = Holders(this, this, bans, view=lambda: team.view, pollers=lambda: self.leaves)
-        self.holders.announced = lambda module: team.announced.get(module, ()) if self.has_catalogs else ()
+        self.holders = Holders(
+            this,
+            this,
+            bans,
+            view=lambda: team.view,
+            pollers=lambda: self.leaves,
+            announced=lambda module: team.announced.get(module, ()) if self.has_catalogs else (),
+            is_remote=lambda node: team.members[node].is_remote,
+        )
         self.surveys = Surveys(this, self.holders, this, bans)
         self.manifests = TeamManifests(this, self.holders, self.surveys, this, this)
         self.version_lists = NeighborVersions(this, tuple, self.surveys, lambda _path: [], this)

@@ -538,6 +538,10 @@ class Config:
     )
 
     @property
+    def is_server(self) -> bool:
+        return self.seed or self.tls_cert is not None or not self.listen.is_loopback
+
+    @property
     def writes_to_bucket(self) -> bool:
         return self.bucket is not None and (self.seed if self.bucket_write is None else self.bucket_write)
 

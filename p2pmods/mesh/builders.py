@@ -1,4 +1,4 @@
-"""Builds the components of a mesh, with one function for each subpackage and one for the `Coordinator`.
+"""Builds the components above the links of a mesh, with a function for each subpackage and for the `Coordinator`.
 
 `Mesh` calls the builders in the order of this file. Each takes the results of earlier ones. Events travel the other
 way, from a lower layer to a higher one, through callbacks that `Mesh` passes in as keyword arguments. The builders
@@ -26,7 +26,6 @@ from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
 from p2pmods.mesh.discovery.dns_srv import lookup_srv_peers
 from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.discovery.mdns import Mdns
-from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.membership.address_check import AddressCheck
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.membership.introductions import Introductions
@@ -34,6 +33,7 @@ from p2pmods.mesh.membership.machine_names import Identification
 from p2pmods.mesh.membership.node_records import NodeRecords
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
+from p2pmods.mesh.membership.teammate_status import TeammateStatus
 from p2pmods.mesh.search.holders import Holders
 from p2pmods.mesh.search.survey import Surveys
 from p2pmods.mesh.transfer.by_hash import HashClient
@@ -62,17 +62,19 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config import Config
-    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.discovery.discovery import Dial
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.mesh.transfer.relay import RelayJob
     from p2pmods.mesh.transfer.sender import FilesForPeers
     from p2pmods.mesh.upload_rate import UploadRateLimiter
-    from p2pmods.protocol.directory.messages import Capabilities
-    from p2pmods.protocol.identity.records import Endpoint, SignedRecord
+    from p2pmods.protocol.directory.messages import ActiveDownload, Capabilities, Provider
+    from p2pmods.protocol.identity.records import SignedRecord
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.protocol.membership.actions import Event
     from p2pmods.protocol.wire.entropy import Entropy
@@ -111,6 +113,7 @@ class MeshContext:
     answer_sumdb: Callable[[SumdbRequest], SumdbReply]
     check_head: Callable[[bytes, str], Awaitable[object]]
     on_uploaded: Callable[[str, FileKey, int, int], None]
+    announced: Callable[[ModuleVersion], Iterable[str]]  # see `Holders`
     rate_limiter: UploadRateLimiter
     names: MachineNames
     limits: MeshLimits
@@ -132,36 +135,6 @@ class MeshInputs:
 
 
 @dataclass(frozen=True, slots=True)
-class LinkParts:
-    """The result of `build_links`."""
-
-    links: Links
-    sockets: Sockets  # `links` closes the TCP sockets, and the SWIM driver closes the UDP ones
-
-
-def build_links(
-    inputs: MeshInputs,
-    sockets: Sockets,
-    *,
-    addresses: Callable[[str], list[Endpoint]],
-    on_linked: Callable[[str], None],
-    on_unlinked: Callable[[str], None],
-) -> LinkParts:
-    """Build the connection pool. Raise OSError if the key cannot be written to a temporary file."""
-    links = Links(
-        inputs.swarm,
-        inputs.key,
-        listeners=sockets.tcp,
-        addresses=addresses,
-        directory=inputs.settings.data / "tmp",
-        limits=inputs.context.limits.links,
-        on_linked=on_linked,
-        on_unlinked=on_unlinked,
-    )
-    return LinkParts(links, sockets)
-
-
-@dataclass(frozen=True, slots=True)
 class MembershipParts:
     """The result of `build_membership`."""
 
@@ -174,6 +147,7 @@ class MembershipParts:
     address_check: AddressCheck
     introductions: Introductions
     identification: Identification
+    teammates: TeammateStatus
     holders: Holders
     surveys: Surveys
 
@@ -184,7 +158,8 @@ class MembershipParts:
 
 def build_membership(
     inputs: MeshInputs,
-    network: LinkParts,
+    links: Links,
+    sockets: Sockets,
     *,
     local_addresses: Callable[[], LocalAddresses],
     connected: Callable[[], Iterable[str]],
@@ -194,7 +169,7 @@ def build_membership(
     on_role_change: Callable[[], None],
 ) -> MembershipParts:
     """Build the components that track who is in the swarm and how to reach them."""
-    links, limits = network.links, inputs.context.limits
+    limits = inputs.context.limits
     machine = Membership(
         inputs.key,
         inputs.swarm.datagram_key,
@@ -204,7 +179,7 @@ def build_membership(
         distrust_accusations=inputs.policy.is_public,
         seats=limits.seats,
     )
-    swim = SwimDriver(machine, links, network.sockets.udp, on_events)
+    swim = SwimDriver(machine, links, sockets.udp, on_events)
     roles = Roles(links.node_id, links.port, machine, inputs.entropy, links.linked, on_record)
     rendezvous = Rendezvous()
     provider_records = ProviderRecords(inputs.entropy, limits.directory)
@@ -214,10 +189,17 @@ def build_membership(
     introductions = Introductions(
         links, bans, directors=lambda: rendezvous.directors, record=lambda: records.record.raw, limits=limits.members
     )
-    # These two are built on top of `links`, so they cannot be passed to its constructor.
-    links.may_dial, links.introduce = address_check.may_dial, introductions.ask
     role_driver = RoleDriver(roles, links, on_role_change)
-    holders = Holders(links, inputs.policy, bans, view=lambda: rendezvous.view, pollers=role_driver.pollers)
+    teammates = TeammateStatus(links, role_driver, inputs.policy)
+    holders = Holders(
+        links,
+        inputs.policy,
+        bans,
+        view=lambda: rendezvous.view,
+        pollers=role_driver.pollers,
+        announced=inputs.context.announced,
+        is_remote=teammates.is_over_vpn,
+    )
     return MembershipParts(
         swim=swim,
         roles=role_driver,
@@ -230,6 +212,7 @@ def build_membership(
         identification=Identification(
             links, inputs.context.names, may_see_name, lambda: () if roles.view.is_crowded else connected()
         ),
+        teammates=teammates,
         holders=holders,
         surveys=Surveys(links, holders, inputs.policy, bans),
     )
@@ -248,19 +231,33 @@ class TransferParts:
     by_hash: HashClient
 
 
-def build_transfer(inputs: MeshInputs, links: Links, membership: MembershipParts) -> TransferParts:
+def build_transfer(
+    inputs: MeshInputs,
+    links: Links,
+    membership: MembershipParts,
+    relay_zip: Callable[[FileKey, Provider | ActiveDownload, RelayJob], Awaitable[None]],
+    relay_by_hash: Callable[[FileKey, str], Awaitable[None]],
+) -> TransferParts:
     """Build the components that upload, download and relay files, and register their request handlers."""
     context, policy, limits = inputs.context, inputs.policy, inputs.context.limits
     records, bans = membership.records, membership.bans
 
     incoming_files = IncomingFiles()
     sender = FileSender(
-        incoming_files, context.peer_files, policy, context.rate_limiter, context.on_uploaded, limits.upload
+        incoming_files,
+        context.peer_files,
+        policy,
+        membership.teammates.is_over_vpn,
+        context.rate_limiter,
+        context.on_uploaded,
+        limits.upload,
     )
     sender.serve(links)
     piece_lists = PieceLists(incoming_files, context.peer_files, policy, inputs.key)
     PieceServer(links, sender, piece_lists, records, bans.ban, limits.upload, limits.download).serve()
-    relay = ZipRelay(links, membership.introductions, policy, context.peer_files, sender, limits.upload)
+    relay = ZipRelay(
+        links, membership.introductions, policy, context.peer_files, sender, limits.upload, relay_zip, relay_by_hash
+    )
 
     receive_rate = ReceiveRate(
         limits.slow_peer if policy.is_public else replace(limits.slow_peer, limited_timeout=math.inf),

@@ -7,20 +7,22 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
 
 import trio
 
 from p2pmods.base.concurrency.supervision import open_tasks, supervised
 from p2pmods.base.errors import MalformedData, PeerError
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.mesh.builders import (
+    MembershipParts,
     MeshContext,
     MeshInputs,
     MeshStart,
     build_coordinator,
     build_directory,
     build_discovery,
-    build_links,
     build_membership,
     build_transfer,
 )
@@ -28,7 +30,7 @@ from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.links.connection import OtherSecret
-from p2pmods.mesh.membership.teammate_status import TeammateStatus
+from p2pmods.mesh.links.pool import LinkRules, Links
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_rate import VPN_RATE, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -45,12 +47,22 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.config.policy.marks import Marks
     from p2pmods.config.values import Address
-    from p2pmods.mesh.membership.node_records import NodeRecords
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.mesh.transfer.relay import RelayJob
+    from p2pmods.protocol.directory.messages import ActiveDownload, Provider
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
 
 __all__ = ["Mesh", "MeshContext", "MeshStart"]
+
+
+class RelayDownloads(Protocol):
+    """Downloads the files that a mesh relays. See `ZipRelay`."""
+
+    async def download(self, mesh: Mesh, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None: ...
+
+    async def download_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None: ...
 
 
 class Mesh:
@@ -72,6 +84,7 @@ class Mesh:
         settings: Config,
         start: MeshStart,
         context: MeshContext,
+        relayed: RelayDownloads,
     ) -> None:
         entropy, now = random.SystemRandom(), trio.current_time()
         self.swarm, self.node_id, self.policy, self.context = swarm, id_of_key(key), policy, context
@@ -80,31 +93,42 @@ class Mesh:
         self.created_at = now  # on trio's clock
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
         # Called with the address of a node that would not link to this one, as if the two had different secrets.
-        self.on_other_secret: Callable[[Address], None] = lambda _address: None
+        self.on_other_secret: Listeners[[Address]] = Listeners()
         self.sockets = start.sockets or open_sockets(settings.peer_listen, settings.data, start.ports)
-        self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
+        self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now), relayed)
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
-        self.teammates = TeammateStatus(self.links, self.roles, policy, lambda: self.local_addresses)
-        policy.is_over_vpn = self.teammates.is_over_vpn
         self._publish_addresses(self._read_local_addresses())
         context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
         self.sender.vpn_rate_limiter.rate = VPN_RATE if settings.upload_limit.is_automatic else None
         self.roles.wake()
 
-    def _build(self, inputs: MeshInputs) -> None:
+    def _build(self, inputs: MeshInputs, relayed: RelayDownloads) -> None:
         """Build the layers from the bottom up, and connect their events to this object's handlers."""
-        network = build_links(
-            inputs,
-            self.sockets,
-            addresses=lambda node: self.records.addresses(node),
+        rules = LinkRules(
+            is_welcome=self.policy.access.is_welcome,
+            trial=self.policy.access.trial,
+            is_tunnel=lambda host: not self.policy.is_public and host in self.local_addresses.vpn_addresses,
+            # A cycle: the membership sends its messages over the links.
+            may_dial=lambda endpoint: membership.address_check.may_dial(endpoint),
+            introduce=lambda node: membership.introductions.ask(node),
+            is_probed=lambda node: membership.swim.machine.member_state(node) is MemberState.ALIVE,
+        )
+        self.links = Links(
+            self.swarm,
+            inputs.key,
+            listeners=self.sockets.tcp,
+            addresses=lambda node: membership.records.addresses(node),
+            rules=rules,
+            directory=self._settings.data / "tmp",
+            limits=self.context.limits.links,
             on_linked=self._on_linked,
             on_unlinked=self._on_unlinked,
         )
-        self.links = network.links
 
-        membership = build_membership(
+        membership: MembershipParts = build_membership(
             inputs,
-            network,
+            self.links,
+            self.sockets,
             local_addresses=lambda: self.local_addresses,
             connected=self.connected,
             may_see_name=self._may_see_name,
@@ -113,14 +137,16 @@ class Mesh:
             on_role_change=self._reconcile,
         )
         self.members, self.roles = membership.swim, membership.roles
-        self.links.is_probed = lambda node: self.members.machine.member_state(node) is MemberState.ALIVE
-        self.records: NodeRecords = membership.records
+        self.records = membership.records
         self.bans, self._rendezvous = membership.bans, membership.rendezvous
         self.holders = membership.holders
+        self.teammates = membership.teammates
         self._surveys = membership.surveys
         self._address_check, self._identification = membership.address_check, membership.identification
 
-        transfer = build_transfer(inputs, self.links, membership)
+        transfer = build_transfer(
+            inputs, self.links, membership, partial(relayed.download, self), partial(relayed.download_by_hash, self)
+        )
         self.sender, self.receiver, self.relay = transfer.sender, transfer.receiver, transfer.relay
         self.incoming_files, self.piece_lists = transfer.incoming_files, transfer.piece_lists
         self.by_hash, self.receive_rate = transfer.by_hash, transfer.receive_rate
@@ -262,7 +288,7 @@ class Mesh:
             node = await self.links.dial(address, expect=expect, deadline=deadline)
         except PeerError as error:
             if isinstance(error.reason, OtherSecret):
-                self.on_other_secret(address)
+                self.on_other_secret.notify(address)
             raise
         self.roles.machine.on_connected(node, now=trio.current_time(), always_ask=True)
         self.roles.wake()

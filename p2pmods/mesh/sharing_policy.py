@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -14,7 +15,25 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.config.privacy import Privacy
+    from p2pmods.mesh.links.pool import Trial
     from p2pmods.store.types import StoredFile
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """The rights of the nodes that have a swarm's secret. `LinkRules` describes `is_welcome` and `trial`.
+
+    In a team with an administrator, a CI job is welcome, but is no member, and its signatures do not count.
+    """
+
+    is_welcome: Callable[[str], bool]
+    is_member: Callable[[str], bool]
+    may_sign: Callable[[str], bool]
+    trial: Trial | None
+
+
+# The access to a swarm that has no administrator.
+OPEN_ACCESS: Final = Access(is_welcome=lambda _: True, is_member=lambda _: True, may_sign=lambda _: True, trial=None)
 
 
 class SharingPolicy:
@@ -34,6 +53,7 @@ class SharingPolicy:
         self,
         database: str,
         privacy: Privacy,
+        access: Access,
         *,
         is_public: bool,
         is_team_module: Callable[[str], bool] = lambda _: False,
@@ -46,11 +66,7 @@ class SharingPolicy:
         self.is_team_module = is_team_module
         self._hides_projects = hides_projects
         self._privacy = privacy
-        # In a team with an administrator, a CI job has the secret, but is no member, and its signatures do not count.
-        self.is_member: Callable[[str], bool] = lambda _node: True
-        self.may_sign: Callable[[str], bool] = lambda _node: True
-        # Whether a teammate is reached over a VPN. See `TeammateStatus.is_over_vpn`.
-        self.is_over_vpn: Callable[[str], bool] = lambda _node: False
+        self.access = access
         # this machine's VPN addresses, over which nothing is uploaded; always empty in a team
         self.vpn_addresses: frozenset[str] = frozenset()
 

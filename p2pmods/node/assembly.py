@@ -20,20 +20,19 @@ from p2pmods.node.build_control import ControlParts, build_control
 from p2pmods.node.build_core import CoreParts, NodeContext, build_core
 from p2pmods.node.build_fetch import FetchParts, build_fetch
 from p2pmods.node.build_ingest import IngestParts, build_ingest
-from p2pmods.node.build_replication import ReplicationParts, build_replication, watch_builds
+from p2pmods.node.build_replication import ReplicationParts, build_replication
 from p2pmods.node.build_sharing import SharingParts, build_sharing
 from p2pmods.node.build_sumdb import SumdbParts, build_sumdb
 from p2pmods.node.build_upstream import UpstreamParts, build_upstream
 from p2pmods.node.handle import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
+from p2pmods.node.status import StatusReporter
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
     from contextlib import ExitStack
 
-    from p2pmods.base.reports.status import HttpsReport
-    from p2pmods.sources.bucket.client import Bucket
 
 log = structlog.get_logger()
 
@@ -47,7 +46,6 @@ class NodeParts:
     context: NodeContext
     core: CoreParts
     upstream: UpstreamParts
-    bucket: Bucket | None
     sumdb: SumdbParts
     ingest: IngestParts
     fetch: FetchParts
@@ -62,33 +60,30 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
 
     `cleanup` closes the sockets to upstreams and peers. The caller must unwind it only after all tasks have ended.
     """
-
-    def full_reason() -> str | None:
-        return ingest.disk_limiter.full_reason()  # a cycle: eviction asks the swarms which zips peers have
-
-    core = build_core(context, full_reason)
+    # Two cycles: eviction asks the swarms which zips peers have, and the meshes serve what is fetched through them.
+    core: CoreParts = build_core(context, lambda: ingest.disk_limiter.full_reason(), lambda: sharing.mesh_parts)
     cleanup.callback(core.swarms.close)
     upstream = build_upstream(context, core)
     cleanup.callback(upstream.proxy.close)
     bucket, reader = build_bucket(context)
     sumdb = build_sumdb(context, core, upstream, reader)
-    ingest = build_ingest(context, core, upstream, sumdb)
-    fetch = build_fetch(context, core, upstream, sumdb, ingest, reader)
-    replication = build_replication(context, core, upstream, sumdb, ingest, fetch)
-    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, replication, bucket, reader)
-    control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
-    api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
-    watch_builds(replication, context, api.build_watcher)
+    # Two more: eviction spares what replication has copied, and a manifest must match the files just fetched.
+    ingest: IngestParts = build_ingest(
+        context, core, upstream, sumdb, lambda: replication.demand(), lambda key: fetch.fetcher.get_uncommitted(key)
+    )
+    fetch: FetchParts = build_fetch(context, core, upstream, sumdb, ingest, reader)
+    replication: ReplicationParts = build_replication(context, core, upstream, sumdb, ingest, fetch)
+    sharing: SharingParts = build_sharing(context, core, upstream, sumdb, ingest, fetch, replication, bucket, reader)
+    core.swarms.bind()
     # A cycle: the servers answer with the status report, which describes them.
-    control.commands.https_report = partial(_https_report, api)
-    control.status.docker = api.server.docker
-    control.status.share = api.share
-    return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, replication, sharing, control, api)
-
-
-def _https_report(api: ApiParts) -> HttpsReport | None:
-    https = api.server.https
-    return None if https is None else {"url": api.server.https_url, "expires": https.certificate.expires_at()}
+    control = build_control(
+        context, core, upstream, sumdb, ingest, fetch, replication.reports, lambda commands: status.report(commands)
+    )
+    api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
+    status: StatusReporter = StatusReporter(
+        context, core, upstream, sumdb, ingest, fetch, sharing, control.go_sessions, api
+    )
+    return NodeParts(context, core, upstream, sumdb, ingest, fetch, replication, sharing, control, api)
 
 
 async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_status: trio.TaskStatus[Node]) -> None:
@@ -101,10 +96,10 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
             nursery.start_soon(swarms.finish_uploads)
             # Commands take node.json as the sign that the node is ready, so it is not written any earlier.
             _save_node_file(parts)
-            swarms.on_change = partial(_save_node_file, parts)
+            swarms.on_change.append(partial(_save_node_file, parts))
             task_status.started(_node_handle(parts))
     finally:
-        swarms.on_change = lambda: None  # a mesh that stops from now on must not bring node.json back
+        swarms.on_change.clear()  # a mesh that stops from now on must not bring node.json back
         remove_node_file(parts.context.config.data)
         with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT):
             uploads = [] if parts.sharing.bucket_writer is None else [parts.sharing.bucket_writer.finish]

@@ -82,8 +82,15 @@ def build_api(
 
     config, probes = context.config, Probes(scrape, lambda: bool(core.swarms.unknown_policies()))
     own_addresses = SelfAddresses(context.config.listen, context.url)
+    project_limits = context.limits.projects if core.keeps_projects else None
     build_watcher = BuildWatcher(
-        sharing.build_cache, control.go_sessions, core.privacy, own_addresses, context.environ
+        sharing.build_cache,
+        control.go_sessions,
+        core.privacy,
+        own_addresses,
+        context.environ,
+        core.foreground,
+        project_limits,
     )
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
     sumdb_api = SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, privacy=core.privacy)
@@ -152,9 +159,12 @@ def build_api(
         unstored=lambda: ingest.write_behind.unstored,
         bucket=sharing.bucket_report,
         access_log=access_log,
+        certificate=certificate,
     )
+    # A service manager keeps new connections waiting for the next node, which is better than serving them.
+    announces_drain = config.is_server and not context.has_inherited_sockets
     return ApiParts(
-        server=HttpServers(servers["http"][0], https, docker, probes, access_log),
+        server=HttpServers(servers["http"][0], https, docker, probes, access_log, announces_drain),
         build_watcher=build_watcher,
         share=share,
     )
@@ -294,6 +304,6 @@ def _build_server(
         on_exchange=record,
         is_urgent=app.is_urgent if certificate is None else None,
         tls=None if certificate is None else certificate.context,
+        downloaded=bytes_downloaded,
     )
-    server.downloaded = bytes_downloaded
     return server, counts

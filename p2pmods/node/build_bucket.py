@@ -24,8 +24,7 @@ def build_bucket(context: NodeContext) -> tuple[Bucket, BucketReader] | tuple[No
         log.warning(
             "the checksum database is off, so public modules in the bucket cannot be verified and are not used"
         )
-    is_writer = config.seed if config.bucket_write is None else config.bucket_write
-    bucket = Bucket(config.bucket, context.limits.bucket, may_create=is_writer)
+    bucket = Bucket(config.bucket, context.limits.bucket, may_create=config.writes_to_bucket)
     reader = BucketReader(bucket, context.background)
     context.background.start_soon(reader.probe)
     return bucket, reader

@@ -12,15 +12,18 @@ from p2pmods.node.control.get_and_check import FileCommands
 from p2pmods.node.control.importing import Importer
 from p2pmods.node.control.publishing import Publisher
 from p2pmods.node.control.running_node_commands import NodeCommands
-from p2pmods.node.status import StatusReporter
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.base.reports.status import StatusReport
+    from p2pmods.builds.projects.reports import ProjectReports
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
-    from p2pmods.node.build_sharing import SharingParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.node.control.store_commands import StoreCommands
 
 log = structlog.get_logger()
 
@@ -33,8 +36,7 @@ class ControlParts:
     file_commands: FileCommands
     importer: Importer
     publisher: Publisher
-    go_sessions: GoSessions  # built here and not in `build_api`, because the status report lists the sessions
-    status: StatusReporter
+    go_sessions: GoSessions
 
 
 def build_control(
@@ -44,7 +46,8 @@ def build_control(
     sumdb: SumdbParts,
     ingest: IngestParts,
     fetch: FetchParts,
-    sharing: SharingParts,
+    projects: ProjectReports,
+    build_status: Callable[[StoreCommands], StatusReport],
 ) -> ControlParts:
     """Build the implementations of the commands. `build_api` exposes them over HTTP."""
     config, store = context.config, context.store
@@ -59,18 +62,17 @@ def build_control(
         core.swarms.commands.classify_peers,
         context.limits.sessions,
     )
-    status = StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions)
     commands = NodeCommands(
         store,
         fetch.local_files,
-        fetch.project_reports,
+        projects,
         privacy=core.privacy,
         sumdb=sumdb.client,
         upstream=upstream.client,
         write_behind=ingest.write_behind,
         mesh_commands=core.swarms.commands,
         is_scanned=lambda: ingest.maintenance.is_scanned,
-        build_status=status.report,
+        build_status=build_status,
         config=config,
         cooldown_report=fetch.cooldown.report,
         is_withheld=lambda path: path in ingest.prover.module_cache_paths.withheld,
@@ -84,7 +86,7 @@ def build_control(
         core.swarms.commands,
         needs_block_check=fetch.block_check.needs_probe,
     )
-    upstream.client.on_offline(lambda: log.info(commands.outage()))
+    upstream.client.reachability.on_offline.append(lambda: log.info(commands.outage()))
     private_modules = None if fetch.peers is None else fetch.peers.private_modules
     publisher = Publisher(store, ingest.module_cache, fetch.fetcher, ingest.prover, ingest.manifests, private_modules)
     return ControlParts(
@@ -102,5 +104,4 @@ def build_control(
         ),
         publisher=publisher,
         go_sessions=go_sessions,
-        status=status,
     )

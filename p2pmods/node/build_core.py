@@ -16,12 +16,13 @@ from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.config.privacy import Privacy
-from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.config.setup_record import strict_token
+from p2pmods.config.values import Replicate
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.mesh.membership.machine_names import MachineNames
+from p2pmods.mesh.team.roster import has_catalogs
 from p2pmods.node.gonoproxy_guard import GonoproxyGuard
-from p2pmods.node.swarm_runner import NodeKey
+from p2pmods.node.swarm_runner import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.proxy.alarms.raising import Alarms, UnprovenDeliveries
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config import Config
+    from p2pmods.config.rule_reloading import LiveRules
     from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store
 
@@ -47,11 +49,13 @@ class NodeContext:
     environ: Mapping[str, str]
     limits: NodeLimits
     store: Store
+    rules: LiveRules
     background: Tasks  # runs shared downloads and other work that outlives the HTTP server
     url: str  # the address of the module proxy, as in GOPROXY
     host: str  # the IP address to which the HTTP server is bound
     port: int
     is_temporary: bool = False  # whether the node stops with the command that started it
+    has_inherited_sockets: bool  # whether a service manager opened the listening sockets
     bridge_sockets: Sequence[socket.socket] = ()  # those that a service manager opened for Docker containers
     # The bearer token of the control API. Commands read it from node.json.
     control_token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
@@ -68,7 +72,6 @@ class CoreParts:
     go_settings: GoSettings
     gonoproxy_guard: GonoproxyGuard
     privacy: Privacy
-    rules: LiveRules
     changed_settings: ChangedSettings
     sessions: SessionRegistry
     unproven_deliveries: UnprovenDeliveries
@@ -77,10 +80,14 @@ class CoreParts:
     deferred_writes: DeferredWrites
     network: NetworkPolicy
     foreground: Foreground
-    swarms: Swarms  # has no meshes until `build_sharing` has run
+    swarms: Swarms  # has no meshes until all parts are built
+    keeps_projects: bool  # whether the node keeps the files of this machine's projects
+    replicates: bool  # whether it exchanges projects with its teams
 
 
-def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> CoreParts:
+def build_core(
+    context: NodeContext, full_reason: Callable[[], str | None], mesh_parts: Callable[[], MeshParts | None]
+) -> CoreParts:
     """Build the core objects, and create the node key if this is the first start.
 
     `full_reason` is `DiskLimiter.full_reason`.
@@ -95,14 +102,19 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
     )
     go_settings = GoSettings(context.environ)
     privacy = Privacy(config, go_settings, sessions.private, listen=replace(config.listen, port=context.port))
-    rules = LiveRules(config)
-    context.store.set_rules(rules.current)
     unproven_deliveries = UnprovenDeliveries(time.time)
     burst = BurstDetector(sessions.has_active_command)
     network = NetworkPolicy(
         has_upload_limit=not config.upload_limit.is_automatic, metered=config.metered, full_reason=full_reason
     )
+    # A temporary node and a CI job are gone before their copies could help anyone.
+    is_lasting = not context.is_temporary and not context.environ.get("CI")
+    is_off = config.replicate is Replicate.OFF
+    has_mesh = config.mesh and config.sumdb is not None
     return CoreParts(
+        keeps_projects=not is_off and (is_lasting or (config.replicate is not None and not context.is_temporary)),
+        # A node that has been turned off still withdraws what it has announced.
+        replicates=is_lasting and has_mesh and (not is_off or has_catalogs(config.data)),
         key=key,
         names=MachineNames(config.data, config.name),
         signers=Signers(
@@ -111,8 +123,7 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
         go_settings=go_settings,
         gonoproxy_guard=GonoproxyGuard(config.data, context.url, go_settings, env_file(context.environ)),
         privacy=privacy,
-        rules=rules,
-        changed_settings=ChangedSettings(config, rules.file_settings, go_settings),
+        changed_settings=ChangedSettings(config, context.rules.file_settings, go_settings),
         sessions=sessions,
         unproven_deliveries=unproven_deliveries,
         alarms=Alarms(context.store, unproven_deliveries),
@@ -124,5 +135,14 @@ def build_core(context: NodeContext, full_reason: Callable[[], str | None]) -> C
             context.limits.projects.max_yield_duration,
             sessions.has_active_command,
         ),
-        swarms=Swarms(config, privacy, rules, network, context.background, context.limits.mesh),
+        swarms=Swarms(
+            config,
+            privacy,
+            context.rules,
+            network,
+            context.background,
+            context.limits.mesh,
+            context.store.audit,
+            mesh_parts,
+        ),
     )

@@ -7,9 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.follower import Follower
 from p2pmods.builds.projects.registry import Projects
-from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.config.network_policy import Purpose
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
@@ -55,7 +53,6 @@ class FetchParts:
     failures: RecentFailures
     projects: Projects
     used_files: UsedFiles
-    project_reports: ProjectReports
     block_check: UpstreamBlockCheck
     withdrawals: Withdrawals
     moved_tags: MovedTagCheck
@@ -81,10 +78,11 @@ def build_fetch(
 
     local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
-    projects = Projects(config.data, time.time, limits.projects)
-    used_files = UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects)
+    projects = Projects(config.data, time.time, limits.projects, is_followed=core.keeps_projects)
+    is_wanted = (lambda: bool(core.swarms.replicating_teams())) if core.replicates else None
+    used_files = UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects, is_wanted)
     withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
-    projects.on_changed = withdrawals.update_alarms
+    projects.on_changed.append(withdrawals.update_alarms)
     block_check = UpstreamBlockCheck(
         store, upstream.client, withdrawals, ingest.prover, background, privacy=core.privacy, limits=limits.policy
     )
@@ -131,7 +129,7 @@ def build_fetch(
     )
     fetcher = Fetcher(sources, local_files, failures)
     cooldown = Cooldown(
-        core.rules.cooldown,
+        context.rules.cooldown,
         sumdb.client,
         fetcher,
         upstream.client,
@@ -150,9 +148,6 @@ def build_fetch(
         failures=failures,
         projects=projects,
         used_files=used_files,
-        project_reports=ProjectReports(
-            projects, Follower(projects, context.environ, limits.projects), used_files, store, local_files
-        ),
         block_check=block_check,
         withdrawals=withdrawals,
         moved_tags=MovedTagCheck(sources, fetcher, upstream.vcs, core.alarms, core.privacy),

@@ -21,10 +21,14 @@ from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
-    from p2pmods.proxy.ingest.burst_detector import BurstDetector
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.store.eviction_and_withdrawal import Demand
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,17 +41,22 @@ class IngestParts:
     stream_prover: StreamProver
     manifests: ManifestVerifier
     write_behind: WriteBehind
-    burst: BurstDetector
     module_cache: ModuleCache | None  # None if the `module_cache` setting is off
     disk_limiter: DiskLimiter
     maintenance: Maintenance
     max_open_files: int  # the process's limit on file descriptors
 
 
-def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts) -> IngestParts:
+def build_ingest(
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    sumdb: SumdbParts,
+    demand: Callable[[], Mapping[str, Demand]],
+    get_uncommitted: Callable[[FileKey], FetchResult | None],
+) -> IngestParts:
     """Build the write path of the store. This raises the process's limit on open files."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
-    store.set_trusted_signers(core.signers)
     burst = core.burst
     module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     record_roots = [Layout(config.data).sumdb, *([module_cache.download / "sumdb"] if module_cache else [])]
@@ -70,6 +79,8 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
         locate=core.swarms.commands.locate,
         wait_idle=prover.wait_idle,
         clock=time.time,
+        demand=demand,
+        bucket_zips=store.bucket_queue.zips if config.writes_to_bucket else None,
         limits=limits.maintenance,
         module_cache=module_cache,
     )
@@ -77,19 +88,23 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
     commits = replace(
         limits.commits, max_temp_files=open_files.max_pending_commits(max_open_files, limits.commits.max_temp_files)
     )
+
+    async def flush_deferred() -> None:
+        await deferred_proofs.flush()  # a cycle: its files end up in `write_behind`
+
     write_behind = WriteBehind(
         store,
         background,
         burst,
         prover.on_committed,
         limits=commits,
+        flush_deferred=flush_deferred,
         on_shortage=disk_limiter.wake,
         deferred_writes=core.deferred_writes,
     )
-    manifests = ManifestVerifier(store.manifests, store.copied_manifests, core.signers, core.alarms, background)
+    manifests = ManifestVerifier(store, get_uncommitted, core.signers, core.alarms, background)
     ingester = Ingester(store, prover, core.alarms, write_behind, manifests)
     deferred_proofs = DeferredProofs(ingester, prover, burst, background, commits=commits, proofs=limits.proofs)
-    write_behind.flush_deferred = deferred_proofs.flush
     return IngestParts(
         ingester=ingester,
         deferred_proofs=deferred_proofs,
@@ -97,7 +112,6 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
         stream_prover=StreamProver(prover, background, wait_idle=prover.wait_idle, limits=limits.proofs),
         manifests=manifests,
         write_behind=write_behind,
-        burst=burst,
         module_cache=module_cache,
         disk_limiter=disk_limiter,
         maintenance=Maintenance(store, module_cache, prover, disk_limiter, limits=limits.maintenance),

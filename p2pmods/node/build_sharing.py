@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 class SharingParts:
     """The result of `build_sharing`. The meshes themselves are in `CoreParts.swarms`."""
 
+    mesh_parts: MeshParts | None  # None if the settings turn off all meshes
     build_cache: BuildCache
     bucket_writer: BucketWriter | None  # None unless the node writes to a bucket
     bucket_report: Callable[[], BucketReport | None]  # returns None if there is no bucket
@@ -54,20 +55,22 @@ def build_sharing(
     bucket: Bucket | None,
     reader: BucketReader | None,
 ) -> SharingParts:
-    """Build the services for peers and guests, and bind the peer port. Raises CannotListenForPeers."""
+    """Build the services for peers and guests."""
     store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
     key, peer_sumdb = core.key, sumdb.for_peers
     build_cache = _new_build_cache(context, core)
-    signer = ManifestSigner(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
+    signer = ManifestSigner(
+        store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private, background
+    )
     writer = _build_bucket_writer(context, core, sumdb, ingest, signer, bucket)
     reports = WithdrawalReports(
         fetch.block_check, swarms.meshes, fetch.local_files, writer, background, limits.policy
     )
-    fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal
+    fetch.withdrawals.on_withdrawn.append(reports.send)
     bucket_report = partial(_bucket_report, context.config, reader, writer)
-    if peer_sumdb is None:
-        return SharingParts(build_cache=build_cache, bucket_writer=writer, bucket_report=bucket_report)
-    if fetch.peers is not None:
+    parts = None
+    if peer_sumdb is not None and fetch.peers is not None:
+        services = (reports, build_cache, replication.seed_queue, replication.exchange)
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )
@@ -83,12 +86,15 @@ def build_sharing(
                 store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer
             ),
             hides_projects=lambda team: not Audience(fetch.projects, core.privacy.shared).includes(team, UNKNOWN),
-            services=(relay.serve, reports.serve, build_cache.serve, *replication.services),
+            announced=replication.holders,
+            relayed=relay,
+            seed_queue=replication.seed_queue,
+            services=[service.serve for service in services if service is not None],
         )
-        swarms.build(parts, replication.seed_queue)
-        upstream.client.on_suspicion(partial(_check_teammates, swarms))
-        upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
-    return SharingParts(build_cache=build_cache, bucket_writer=writer, bucket_report=bucket_report)
+        upstream.client.reachability.on_suspicion.append(partial(_check_teammates, swarms))
+        # The peers that failed during the outage had nothing to send.
+        upstream.client.reachability.on_online.append(swarms.unban_all)
+    return SharingParts(mesh_parts=parts, build_cache=build_cache, bucket_writer=writer, bucket_report=bucket_report)
 
 
 def _check_teammates(swarms: Swarms) -> None:
@@ -125,7 +131,6 @@ def _build_bucket_writer(
     from p2pmods.proxy.sharing.bucket_writer import BucketWriter
 
     queue.includes_unproven = config.bucket_private
-    ingest.disk_limiter.bucket_zips = queue.zips
     checksums = None
     if config.sumdb is not None:
         checksums = ChecksumUploader(bucket, sumdb.client, config.sumdb.verifier_key, queue)

@@ -58,7 +58,7 @@ def build_sumdb(
             source_for_heads=AnonymousUpstream(upstream.client),
             public_peers=core.swarms.may_serve_strangers,
         ),
-        track_growth=lambda: core.rules.cooldown()[0] > 0,
+        track_growth=lambda: context.rules.cooldown()[0] > 0,
         limits=context.limits.sumdb,
     )
     for_peers = PeerSumdbClient(

@@ -53,6 +53,7 @@ class HttpServers:
         docker: DockerListener | None,
         probes: Probes,
         access_log: AccessLog | None,
+        announces_drain: bool,
     ) -> None:
         self.docker = docker
         self.https = https
@@ -61,7 +62,7 @@ class HttpServers:
         self._servers = [http, *(other.server for other in (https, docker) if other is not None)]
         self._probes = probes
         self._access_log = access_log
-        self.announces_drain = False
+        self._announces_drain = announces_drain
 
     async def run(
         self, listeners: Sequence[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -102,7 +103,7 @@ class HttpServers:
                 await trio.sleep_forever()
             finally:
                 self._probes.state = "draining"
-                if self.announces_drain:
+                if self._announces_drain:
                     with trio.CancelScope(shield=True):
                         async with trio.open_nursery() as waiting:
                             for server in self._servers:

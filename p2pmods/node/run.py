@@ -12,7 +12,8 @@ import trio
 from p2pmods.base.concurrency.supervision import open_tasks, supervised
 from p2pmods.base.httpd.listening import accept_from, adopt, listen, listener_url
 from p2pmods.base.httpd.server import shield
-from p2pmods.node.assembly import build_node, serve
+from p2pmods.config.rule_reloading import LiveRules
+from p2pmods.node.assembly import NodeParts, build_node, serve
 from p2pmods.node.build_core import NodeContext
 from p2pmods.node.limits import NodeLimits
 from p2pmods.sources.upstream.net.dial import use_resolver_threads
@@ -49,7 +50,10 @@ async def run_node(
     environ = os.environ if environ is None else environ
     limits = limits or NodeLimits()
     use_resolver_threads()
-    store = await trio.to_thread.run_sync(partial(Store.open, config.data, limits=limits.store))
+    rules = LiveRules(config)
+    # A cycle: the signers include this node, whose key may be created only under the store's lock.
+    open_store = partial(Store.open, limits=limits.store, rules=rules.current, signers=lambda: parts.core.signers)
+    store = await trio.to_thread.run_sync(open_store, config.data)
     with ExitStack() as cleanup:
         cleanup.callback(store.close)
         async with trio.open_nursery() as nursery, _open_background_tasks(nursery) as background:
@@ -68,17 +72,16 @@ async def run_node(
                 environ=environ,
                 limits=limits,
                 store=store,
+                rules=rules,
                 background=background,
                 url=listener_url(listeners[0]),
                 host=host,
                 port=port,
                 is_temporary=is_temporary,
+                has_inherited_sockets=bool(inherited),
                 bridge_sockets=bridge_sockets,
             )
-            parts = build_node(context, cleanup)
-            # A service manager keeps new connections waiting for the next node, which is better than serving them.
-            is_server = config.seed or config.tls_cert is not None or not config.listen.is_loopback
-            parts.api.server.announces_drain = is_server and not inherited
+            parts: NodeParts = build_node(context, cleanup)
             await serve(parts, listeners, task_status)
 
 

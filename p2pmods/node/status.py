@@ -18,7 +18,7 @@ from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 if TYPE_CHECKING:
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.sessions.go_sessions import GoSessions
-    from p2pmods.node.api.share import Share
+    from p2pmods.node.build_api import ApiParts
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
@@ -26,10 +26,9 @@ if TYPE_CHECKING:
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
     from p2pmods.node.control.store_commands import StoreCommands
-    from p2pmods.node.docker_listener import DockerListener
 
 
-@dataclass
+@dataclass(frozen=True)
 class StatusReporter:
     """Builds `status --json`. It is given the results of all builders, so that a new field needs no new wiring."""
 
@@ -41,12 +40,11 @@ class StatusReporter:
     fetch: FetchParts
     sharing: SharingParts
     go_sessions: GoSessions
-    docker: DockerListener | None = None  # set once the servers are built
-    share: Share | None = None  # likewise
+    api: ApiParts
 
     def report(self, commands: StoreCommands) -> StatusReport:
         """Return the status of the store, completed with the fields that only a running node knows."""
-        config, core, share = self.context.config, self.core, self.share
+        config, core, share = self.context.config, self.core, self.api.share
         upstream, sumdb = self.upstream.client.statistics(), self.sumdb.client.statistics()
         peers = core.swarms.commands.peers()
         failures = self.fetch.failures.recent(partial(is_now_cached, self.fetch.local_files))
@@ -75,7 +73,7 @@ class StatusReporter:
             "uninspected": self.go_sessions.last_uninspected,
             "serves_remote": not config.listen.is_loopback,
             "settings": settings_report(config),
-            "rules": core.rules.report(),
+            "rules": self.context.rules.report(),
             "config": core.changed_settings.report(),
             "share": None if share is None else share.report(),
             "health": health_report(upstream, core.swarms.meshes()),
@@ -90,12 +88,12 @@ class StatusReporter:
         }
         if (bucket := self.sharing.bucket_report()) is not None:
             report["bucket"] = bucket
-        if (https := commands.https_report()) is not None:
-            report["https"] = https
+        if (https := self.api.server.https) is not None:
+            report["https"] = {"url": self.api.server.https_url, "expires": https.certificate.expires_at()}
         if core.gonoproxy_guard.has_withdrawn:
             report["gonoproxy_withdrawn"] = True
-        if self.docker is not None:
-            report["docker"] = self.docker.report()
+        if self.api.server.docker is not None:
+            report["docker"] = self.api.server.docker.report()
         report["open_to"] = open_to(replace(config, listen=replace(config.listen, port=self.context.port)), report)
         go = self.go_sessions.saved_settings
         report["go"] = go_report(config.data, go.get("GOPROXY"), self.context.url, go.get("GONOPROXY"))

@@ -6,6 +6,7 @@ import secrets
 import time
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -19,7 +20,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.joined_swarms import Memberships, read_memberships
 from p2pmods.config.load import has_custom_sumdb
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
-from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
+from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart, RelayDownloads
 from p2pmods.mesh.upload_rate import UploadRateLimiter
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
@@ -38,13 +39,14 @@ from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from p2pmods.store.datadir.identity_file import replace
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+    from p2pmods.builds.replication.seed_queue import SeedQueue
     from p2pmods.config import Config, SwarmSetting
-    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
@@ -128,6 +130,9 @@ class MeshParts:
     peer_sumdb: PeerSumdbClient
     peer_files: Callable[[SharingPolicy], SharedFiles]  # returns the files that a swarm with this policy may download
     hides_projects: Callable[[str], bool]  # whether a project may be hidden from the team with this name
+    announced: Callable[[str, ModuleVersion], Iterable[str]]  # the members of that team whose catalogs list a version
+    relayed: RelayDownloads
+    seed_queue: SeedQueue | None  # None unless the node is a seed
     services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
     # The upload rate limit that all meshes share.
     rate_limiter: UploadRateLimiter = field(default_factory=lambda: UploadRateLimiter(None))
@@ -175,6 +180,7 @@ class SwarmRunner:
             answer_sumdb=peer_sumdb.reply,
             check_head=sumdb.check_peer_head,
             on_uploaded=on_uploaded,
+            announced=partial(parts.announced, config.swarm.name),
             rate_limiter=parts.rate_limiter,
             names=parts.names,
             limits=limits,
@@ -185,9 +191,8 @@ class SwarmRunner:
         config, parts = self.config, self._parts
         started = trio.current_time() - (time.monotonic() - PROCESS_START)
         start = MeshStart(self._ports, may_wait_for_peers=not parts.is_ci, started_at=started, sockets=sockets)
-        mesh = Mesh(
-            swarm_identity(config.swarm), parts.key.private, parts.store, self.policy, config, start, self._context
-        )
+        swarm = swarm_identity(config.swarm)
+        mesh = Mesh(swarm, parts.key.private, parts.store, self.policy, config, start, self._context, parts.relayed)
         for serve in parts.services:
             serve(mesh)
         return mesh

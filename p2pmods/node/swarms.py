@@ -24,6 +24,7 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile, DamagedFile
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
@@ -41,7 +42,7 @@ from p2pmods.config.rule_reloading import TeamRestrictions
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_document import with_policy_copies
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, SwarmSetting
+from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, Replicate, SwarmSetting
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_local_addresses
@@ -84,6 +85,7 @@ if TYPE_CHECKING:
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.sources.sumdb_client.peer_source import PeerSumdbSource
+    from p2pmods.store.index.audit import AuditLog
 
 # The subdirectory of the data directory that contains one directory for each team.
 SWARMS_DIRECTORY: Final = "swarms"
@@ -101,9 +103,9 @@ def swarm_directory(data: Path, swarm: SwarmSetting) -> Path:
 class Swarms:
     """The swarms that a node belongs to, and their meshes.
 
-    The constructor reads the memberships and tells `privacy` and `rules` what the teams add to them. `build` then
-    binds the main port, and `start` runs all meshes. `on_change` is called whenever a mesh has been added, replaced
-    or removed.
+    The constructor reads the memberships and tells `privacy` and `rules` what the teams add to them. `bind` then
+    binds the main port, and `start` runs all meshes. `parts` returns None if the settings turn off all meshes.
+    `on_change` is notified whenever a mesh has been added, replaced or removed.
     """
 
     def __init__(
@@ -114,11 +116,13 @@ class Swarms:
         network: NetworkPolicy,
         nursery: Tasks,
         limits: MeshLimits,
+        audit: AuditLog | None,
+        parts: Callable[[], MeshParts | None],
     ) -> None:
         self._rules = rules
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: Listeners[[]] = Listeners()
         self._config = config
-        self._parts: MeshParts | None = None  # set by `build`
+        self._parts = parts
         self._limits = limits
         self._nursery = nursery
         self._network = network
@@ -132,27 +136,28 @@ class Swarms:
         self._runners: list[SwarmRunner] = []
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
-        self.commands = MeshCommands(self.meshes, network, why_off := mesh_problem(config))
-        self.problem = str(why_off) if why_off else None  # why the node runs no mesh; teams are saved even then
+        self.commands = MeshCommands(self.meshes, network, mesh_problem(config), self._seed_queue)
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
         self._policy_lock = trio.Lock()
-        self._administered = AdministeredTeams(self, self.rotation, config.data, nursery, self._apply_policies)
+        self._administered = AdministeredTeams(self, self.rotation, config.data, audit, nursery, self._apply_policies)
         self._administered.update(self._memberships.all_teams)
         self._policies: Sequence[object] = []
         # Do this before any task starts, so that none can leak the teams' paths.
         self._restrict(self._administered.saved())
 
-    def build(self, parts: MeshParts, seed_queue: SeedQueue | None) -> None:
-        """Create the mesh that has the main port, if there is one. Raises CannotListenForPeers.
-
-        Call this before `start`, unless the settings turn off all meshes. `seed_queue` is None unless the node is a
-        seed.
-        """
-        self._parts = parts
-        self.commands.seed_queue = seed_queue
-        if (main := self._main_swarm()) in self._wanted():
+    def bind(self) -> None:
+        """Create the mesh that has the main port, if there is one. Raises CannotListenForPeers."""
+        if (parts := self._parts()) is not None and (main := self._main_swarm()) in self._wanted():
             self._add_runner(main, parts)
+
+    def _seed_queue(self) -> SeedQueue | None:
+        return None if (parts := self._parts()) is None else parts.seed_queue
+
+    @property
+    def problem(self) -> str | None:
+        """Why the node runs no mesh. Teams are saved even then."""
+        return str(self.commands.problem) if self.commands.problem else None
 
     def meshes(self) -> list[Mesh]:
         """Return the current meshes, starting with `first`. Do not keep them: a mesh is replaced when it restarts."""
@@ -227,7 +232,7 @@ class Swarms:
 
     @property
     def _node_id(self) -> str:
-        return saved_node_id(self._config.data) or "" if self._parts is None else self._parts.key.node_id
+        return saved_node_id(self._config.data) or "" if (parts := self._parts()) is None else parts.key.node_id
 
     def _view(self, team: PrivateSwarm, names: Mapping[str, str]) -> TeamView:
         from p2pmods.mesh.team.report import TeamView
@@ -260,23 +265,22 @@ class Swarms:
         """Start the meshes of all swarms."""
         if self._damage is not None:
             log.warning("failed to load teams; not joining them or the public swarm", reason=str(self._damage))
-        elif self._parts is not None and (problem := self._memberships.unset_team):
+        elif self._parts() is not None and (problem := self._memberships.unset_team):
             log.warning(problem.text, hint=problem.hint)
         elif (team := self._memberships.configured) is not None and team.name != self._memberships.setting_team:
             await self._remember_setting(team.name)
         if patterns := self._config.swarm.patterns:
             # The team's modules stay cached, so their paths must stay private if a later start lacks the setting.
             await trio.to_thread.run_sync(self._privacy.remember, [PrivateLists(no_sumdb=patterns)])
-        if self.commands.seed_queue is not None:
-            await self._nursery.start(supervised, "seed replication", self.commands.seed_queue.run)
+        if (seed_queue := self._seed_queue()) is not None:
+            await self._nursery.start(supervised, "seed replication", seed_queue.run)
         async with self.lock:
             for runner in self._runners:
                 await self._nursery.start(runner.run)
             await self._update_meshes()
         await self.rotation.start()
         team = self._memberships.configured
-        is_server = self._config.seed or self._config.tls_cert is not None or not self._config.listen.is_loopback
-        is_job = team is not None and team.is_ci_job and not is_server  # A server may have a CI value too.
+        is_job = team is not None and team.is_ci_job and not self._config.is_server  # A server may have a CI value.
         await self._administered.wait_for_policy(team, wants_latest=is_job)
 
     async def wait_for_policies(self) -> None:
@@ -399,6 +403,12 @@ class Swarms:
         """Return the node's teams by name."""
         return self._memberships.teams
 
+    def replicating_teams(self) -> list[str]:
+        """Return the names of the teams with which the user has agreed to replicate projects."""
+        setting = self._config.replicate
+        teams = self.teams().values()
+        return [team.name for team in teams if setting is Replicate.TEAM or (setting is None and team.replicates)]
+
     def team(self, name: str) -> PrivateSwarm | None:
         """Return the team `name` with its current secret, or None if the node is not in it."""
         return self._memberships.teams.get(name)
@@ -447,8 +457,7 @@ class Swarms:
             self._memberships, self._damage = memberships, None
             self._administered.update(memberships.all_teams)
             await self._apply_policies()
-        self.commands.problem = why_off = mesh_problem(self._config, memberships)
-        self.problem = str(why_off) if why_off else None
+        self.commands.problem = mesh_problem(self._config, memberships)
 
     async def _apply_policies(self) -> None:
         async with self._policy_lock:
@@ -543,12 +552,12 @@ class Swarms:
             if not is_current:
                 await runner.stop()
                 self._runners.remove(runner)
-                self.on_change()
+                self.on_change.notify()
         for swarm in wanted:
-            if self._parts is None or self.find_mesh(swarm) is not None:
+            if (parts := self._parts()) is None or self.find_mesh(swarm) is not None:
                 continue
             try:
-                await self._nursery.start(self._add_runner(swarm, self._parts).run)
+                await self._nursery.start(self._add_runner(swarm, parts).run)
             except UserError as error:
                 log.warning("failed to join swarm", swarm=swarm.name, reason=str(error))
                 failure = error if swarm == required else failure
@@ -560,6 +569,7 @@ class Swarms:
         policy = SharingPolicy(
             parts.sumdb.name,
             self._privacy,
+            self._administered.access(swarm),
             is_public=swarm == PUBLIC_SWARM,
             is_team_module=partial(self.shares_path, swarm),
             hides_projects=partial(parts.hides_projects, swarm.name),
@@ -588,14 +598,14 @@ class Swarms:
 
     def _on_new_mesh(self, runner: SwarmRunner) -> None:
         if (team := self.team(runner.setting.name)) is not None and team.setting == runner.setting:
-            self.rotation.attach(runner.mesh)
-        if runner.mesh.team_id and (parts := self._parts) is not None:
-            self._administered.attach(runner.mesh, lambda: parts.key.private, parts.store.audit)
+            self.rotation.serve(runner.mesh)
+        if runner.mesh.team_id and (parts := self._parts()) is not None:
+            self._administered.serve(runner.mesh, lambda: parts.key.private)
         if runner.setting != PUBLIC_SWARM:  # A host in `peers` may be a member that is not a server.
             runner.mesh.add_addresses(
                 Address(peer.host, TEAM_PORT) for peer in self._config.peers if peer.port == PEER_PORT
             )
-        self.on_change()
+        self.on_change.notify()
 
     async def watch_private_patterns(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Update the advertisements whenever the private patterns or the rules change. Runs until canceled.
@@ -649,7 +659,9 @@ class StoppedSwarms(Swarms):
     """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
-        super().__init__(config, privacy, None, NetworkPolicy(), nursery, MeshLimits())
+        super().__init__(
+            config, privacy, None, NetworkPolicy(), nursery, MeshLimits(), audit=None, parts=lambda: None
+        )
 
     def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Choose the port that the node will use for `swarm`, and return its endpoints. Raises UserError."""

@@ -90,7 +90,7 @@ class Committer:
         # Zips with different bytes can have the same h1. The `go` command treats them as equal, so keep the first.
         if existing.sha256 == checked.sha256 or (existing.h1 is not None and existing.h1 == checked.h1):
             return self.merge(existing, verified.evidence)
-        signers, path = self._core.signers, verified.key.module.path
+        signers, path = self._core.signers(), verified.key.module.path
         if evidence_strength(verified.evidence, signers, path) <= evidence_strength(existing.evidence, signers, path):
             self._core.audit.refused(
                 verified.key, verified.source, "differs from the cached copy and has no stronger verification"

@@ -23,15 +23,16 @@ from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
 from p2pmods.store.index.marks_refusals_alarms import SavedMarks, SideTables
 from p2pmods.store.index.version_lists import UpstreamLists
-from p2pmods.store.trust.manifest import ANY_SIGNER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from p2pmods.config.policy.marks import Mark
+    from p2pmods.config.policy.rules import Rules
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.limits import StoreLimits
+    from p2pmods.store.trust.manifest import Signers
     from p2pmods.store.types import StoredFile
 
 # number of locks that module paths are hashed onto
@@ -49,7 +50,14 @@ class StoreCore:
     The constructor opens the index and raises StoreError if that fails.
     """
 
-    def __init__(self, layout: Layout, clock: Callable[[], float], limits: StoreLimits) -> None:
+    def __init__(
+        self,
+        layout: Layout,
+        clock: Callable[[], float],
+        limits: StoreLimits,
+        rules: Callable[[], Rules],
+        signers: Callable[[], Signers],
+    ) -> None:
         self.limits: Final = limits
         self.layout: Final = layout
         self.clock: Final = clock
@@ -61,7 +69,7 @@ class StoreCore:
         self.upstream_lists: Final = UpstreamLists(self.database, limits.max_saved_responses)
         self.side_tables: Final = SideTables(self.database, limits)
         try:
-            self.marks: Final = SavedMarks(self.database)
+            self.marks: Final = SavedMarks(self.database, rules)
             self.counters: Final = TrafficCounters(self.database)
         except BaseException:
             self.database.close()
@@ -69,7 +77,7 @@ class StoreCore:
         self.file_proxy: Final = FileProxy(layout, self.rows, self.upstream_lists, clock)
         self.generation = 0
         self.disk_error: str | None = self.database.read_only_reason
-        self.signers = ANY_SIGNER  # the nodes whose signatures on private modules are trusted
+        self.signers: Final = signers
         self._path_locks = tuple(threading.RLock() for _ in range(_LOCK_STRIPES))
         self._modules_inode = _inode(layout.modules)
         self.check_disk()

@@ -160,14 +160,25 @@ class Store:
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
 
     @classmethod
-    def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits) -> Store:
-        """Create or open the store in the directory `data`. Raises StoreError, with a hint for the user."""
+    def open(
+        cls,
+        data: Path,
+        *,
+        clock: Callable[[], float] = time.time,
+        limits: StoreLimits,
+        rules: Callable[[], Rules],
+        signers: Callable[[], Signers],
+    ) -> Store:
+        """Create or open the store in the directory `data`. Raises StoreError, with a hint for the user.
+
+        `rules` and `signers` return those in effect. They are called before each use, from any thread.
+        """
         layout = Layout(data)
         lifecycle.prepare(layout)
         lock = lifecycle.lock(layout)
         try:
             lifecycle.clear_tmp(layout)
-            return cls(StoreCore(layout, clock, limits), lock)
+            return cls(StoreCore(layout, clock, limits, rules, signers), lock)
         except BaseException:
             lock.release()
             raise
@@ -201,10 +212,6 @@ class Store:
     def rules(self) -> Rules:
         """The `deny` and `allow` rules that are in effect. The versions that they deny count as marked."""
         return self._core.marks.rules()
-
-    def set_rules(self, current: Callable[[], Rules]) -> None:
-        """Enforce the rules that `current` returns. It is called before each use, from any thread."""
-        self._core.marks.rules = current
 
     def check_disk(self) -> str | None:
         """Test whether the disk accepts writes. Return None if it does, or else the reason. Blocks briefly."""
@@ -309,25 +316,22 @@ class Store:
             raise StoreChanged(f"{stored.key} has changed since it was verified")
         return descriptor
 
-    def set_trusted_signers(self, signers: Signers) -> None:
-        """Set the nodes whose signatures on private modules are trusted from now on."""
-        self._core.signers = signers
-
     def signed_h1(self, key: FileKey) -> str | None:
         """Return the file's hash in the version's accepted manifest, or else in that of its copy, if trusted."""
         found = (files.read(key.module) for files in (self.manifests, self.copied_manifests))
-        trusted = (signed for signed in found if signed and self._core.signers.accepts(signed))
+        trusted = (signed for signed in found if signed and self._core.signers().accepts(signed))
         return next(filter(None, (signed.manifest.h1(key.kind) for signed in trusted)), None)
 
     def is_still_trusted(self, stored: StoredFile) -> bool:
         """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
         return (
-            not stored.evidence or evidence_strength(stored.evidence, self._core.signers, stored.key.module.path) > 0
+            not stored.evidence
+            or evidence_strength(stored.evidence, self._core.signers(), stored.key.module.path) > 0
         )
 
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""
-        signers = self._core.signers
+        signers = self._core.signers()
         signed = (
             self._core.rows.signed(path) if signers.allowed or signers.required > 1 or signers.removed(path) else ()
         )

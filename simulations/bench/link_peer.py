@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.base.httpd.listening import listen
 from p2pmods.base.logs import configure_logs
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.pool import Links
+from p2pmods.mesh.links.pool import UNRESTRICTED, Links
 from p2pmods.mesh.links.tls_sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
@@ -71,7 +71,13 @@ async def _echo(call: PeerRequest) -> None:
 async def serve_node(directory: Path) -> None:
     listeners = await listen("127.0.0.1", 0)
     links = Links(
-        SWARM, SERVER, listeners=listeners, addresses=lambda _: [], directory=directory, limits=LinkLimits()
+        SWARM,
+        SERVER,
+        listeners=listeners,
+        addresses=lambda _: [],
+        rules=UNRESTRICTED,
+        directory=directory,
+        limits=LinkLimits(),
     )
     links.on(Pull, _pull)
     links.on(SmallRequest, _echo)
@@ -83,7 +89,13 @@ async def serve_node(directory: Path) -> None:
 async def load_node(directory: Path, port: int, size: int, trips: int) -> dict[str, float]:
     endpoint = Endpoint("127.0.0.1", port)
     links = Links(
-        SWARM, CLIENT, listeners=[], addresses=lambda _: [endpoint], directory=directory, limits=LinkLimits()
+        SWARM,
+        CLIENT,
+        listeners=[],
+        addresses=lambda _: [endpoint],
+        rules=UNRESTRICTED,
+        directory=directory,
+        limits=LinkLimits(),
     )
     peer = node_id(SERVER)
     async with trio.open_nursery() as nursery:

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.pool import Links
+from p2pmods.mesh.links.pool import UNRESTRICTED, Links
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.protocol.directory.messages import (
     ActiveDownload,
@@ -217,7 +217,15 @@ async def running_eve(directory: Path, number: int, swarm: Swarm, address: Addre
         found = machine.members().get(peer)
         return list(found.record.endpoints) if found is not None else []
 
-    links = Links(swarm, key, listeners=sockets.tcp, addresses=addresses, directory=directory, limits=LinkLimits())
+    links = Links(
+        swarm,
+        key,
+        listeners=sockets.tcp,
+        addresses=addresses,
+        rules=UNRESTRICTED,
+        directory=directory,
+        limits=LinkLimits(),
+    )
     eve = Eve(key, links, SwimDriver(machine, links, sockets.udp, lambda _event: None))
     async with trio.open_nursery() as nursery:
         await nursery.start(links.run)

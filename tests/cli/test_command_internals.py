@@ -36,9 +36,8 @@ from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from tests.cli.runner import is_one_error
+from tests.store.opening import open_store
 
 H1 = "h1:" + "A" * 43 + "="
 
@@ -399,7 +398,7 @@ def test_unresponsive_node_is_an_error_that_names_its_process(tmp_path: Path) ->
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
         with (
-            closing(Store.open(tmp_path, limits=StoreLimits())),
+            closing(open_store(tmp_path)),
             pytest.raises(UserError, match=f"process {os.getpid()}"),
         ):
             find_node(tmp_path, CommandLimits(health_timeout=0.05))

@@ -11,7 +11,7 @@ import trio
 from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.store.trust.evidence import SumdbProof
@@ -243,7 +243,7 @@ class FakeMembership:
 
 def open_gate(path: str = "example.org/acme/widget") -> StreamingGate:
     """Return an open gate, as for a zip that the checksum database lists and that comes from a public source."""
-    policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=True)
+    policy = SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=True)
     gate = StreamingGate(path, policy, lambda _server: True)
     gate.comes_from_peer()
     gate.set_expected_hash(ExpectedHash("h1:x", SumdbProof("sum.example.org", 0, 1)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import socket
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -13,7 +13,7 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.pool import Links
+from p2pmods.mesh.links.pool import UNRESTRICTED, Links
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
@@ -81,6 +81,7 @@ class LinkPools:
         limits: LinkLimits | None = None,
         budget: ReceiveBudget | None = None,
         is_known: bool = True,
+        **rules: Any,
     ) -> Links:
         """Start a node that handles Echo and GetBytes. If `is_known` is set, the other nodes know its address."""
         listener = listening()
@@ -89,6 +90,7 @@ class LinkPools:
             key or KEYS[next(self.numbers)],
             listeners=[listener],
             addresses=lambda peer: self.endpoints.get(peer, []),
+            rules=replace(UNRESTRICTED, **rules),
             directory=self.directory,
             limits=limits or LinkLimits(),
             budget=budget,

@@ -265,7 +265,7 @@ async def test_full_or_paused_seed_postpones_copies(
     world.publish()
     seed = await cluster.start("seed", seed=True)
     assert seed.node.mesh is not None
-    queue = seed.node.commands.mesh_commands.seed_queue
+    queue = seed.node.commands.mesh_commands.seed_queue()
     assert queue is not None
     usage = SimpleNamespace(free=10**9, total=10**11)
     if reason == "store":
@@ -304,7 +304,7 @@ async def test_copy_waits_for_disk_space(world: World, cluster: Cluster, monkeyp
     world.publish(WIDGET, noise(400_000))
     world.publish(SMALL)
     seed = await cluster.start("seed", seed=True)
-    queue = seed.node.commands.mesh_commands.seed_queue
+    queue = seed.node.commands.mesh_commands.seed_queue()
     assert queue is not None
     monkeypatch.setattr(queue._copier._disk_limiter, "_limit", lambda: 100_000)
     ann = await cluster.start("ann", seed)
@@ -359,7 +359,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, cluster: C
     """The lookup is for a zip whose provider has no `.mod`, and so sends no record."""
     world.publish()
     seed = await cluster.start("seed", seed=True)
-    queue = seed.node.commands.mesh_commands.seed_queue
+    queue = seed.node.commands.mesh_commands.seed_queue()
     assert queue is not None
     started = trio.Event()
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.store.trust.evidence import FromModuleCache, FromPeer, FromUpstream, Pin, Source, SourceKind, SumdbProof
 from p2pmods.store.types import StoredFile
 from tests.privacy import FixedPrivacy
@@ -19,7 +19,7 @@ OTHER_PROOF = SumdbProof("sum.corp.example", 0, 1)
 
 
 def policy() -> SharingPolicy:
-    return SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), is_public=True)
+    return SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), OPEN_ACCESS, is_public=True)
 
 
 def stored(*evidence: object, module: ModuleVersion = WIDGET, kind: FileKind = FileKind.ZIP) -> StoredFile:

@@ -450,14 +450,14 @@ async def test_link_to_a_live_member_is_rarely_pinged_until_the_member_is_suspec
     ann, bob = await start_pair(cluster)
     mesh = ann.node.mesh
     assert mesh is not None
-    await wait_until(lambda: mesh.links.is_probed(bob.node_id))
+    await wait_until(lambda: mesh.links.rules.is_probed(bob.node_id))
 
     def is_pinged_rarely() -> bool:
         mesh.links.close_idle()
         return all(link.mux.next_timer() > trio.current_time() + 60 for link in mesh.links.table)
 
     await wait_until(is_pinged_rarely)
-    mesh.links.is_probed = lambda _node: False
+    mesh.links.rules = replace(mesh.links.rules, is_probed=lambda _node: False)
     mesh._on_membership_events([Suspected(bob.node_id)])
     assert max(link.mux.next_timer() for link in mesh.links.table) <= trio.current_time() + IDLE_PING_INTERVAL
 

@@ -7,13 +7,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from tests.clocks import ManualClock
+from tests.store.opening import open_store
 from tests.world import limits_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
+
+    from p2pmods.store.store import Store
 
 
 @pytest.fixture
@@ -28,6 +30,6 @@ def data(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def store(request: pytest.FixtureRequest, data: Path, clock: ManualClock) -> Iterator[Store]:
-    opened = Store.open(data, clock=clock, limits=limits_of(request).get("store", StoreLimits()))
+    opened = open_store(data, clock=clock, limits=limits_of(request).get("store", StoreLimits()))
     yield opened
     opened.close()

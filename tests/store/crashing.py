@@ -19,8 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from p2pmods.base.errors import StoreError
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
+from tests.store.opening import open_store
 from tests.store.samples import key, put
 
 if TYPE_CHECKING:
@@ -41,7 +40,7 @@ MISSED = 3  # The exit status of a child whose commit ended before the call that
 
 def kill_at_step(step: str, number: int, after: bool, data: Path) -> int:
     """Commit, and kill this process before or after the commit's `number`th call of `os.<step>`."""
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     real: Callable[..., Any] = getattr(os, step)
     calls = 0
 
@@ -78,7 +77,7 @@ def fail_system_call(call: str, number: int, is_fatal: bool, data: Path) -> int:
         print(data.name, outcome, flush=True)
         return 0
 
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     with ThreadPoolExecutor(1) as thread:
         status = thread.submit(commit).result()
     store.close()

@@ -16,14 +16,15 @@ import pytest
 import trio
 
 from p2pmods.base.errors import StoreError
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from tests.disks import patch_target
 from tests.store.crashing import ERRORS, FAULTY_CALL, IDLE_CALLS, STEPS
+from tests.store.opening import open_store
 from tests.store.samples import content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+
+    from p2pmods.store.store import Store
 
 REPOSITORY = Path(__file__).parents[2]
 
@@ -32,7 +33,7 @@ REPOSITORY = Path(__file__).parents[2]
 def template(tmp_path: Path) -> Path:
     """A data directory that contains one `.mod` file."""
     data = tmp_path / "template"
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put(store, key("mod"), proven=True)
     store.close()
     return data
@@ -43,7 +44,7 @@ def check_old_or_new(data: Path) -> bool:
 
     The `.mod` must be present, the zip must be complete or absent, and a new commit must succeed.
     """
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     try:
         assert not list((data / "tmp").iterdir())
         mod = trio.run(store.get, key("mod"))
@@ -265,7 +266,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize("what", ["bytes", "inodes"])
 async def test_store_works_on_a_real_full_disk(small_disk: Path, what: str) -> None:
     data = small_disk / "data"
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put_all(store)
     fillers = []
     try:

@@ -12,15 +12,16 @@ from p2pmods.base.errors import StoreChanged, StoreError
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
-from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests.disks import Killed
+from tests.store.opening import open_store
 from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 from tests.store.test_store import audit, read
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.store.store import Store
     from p2pmods.store.types import StoredZip
     from tests.clocks import ManualClock
 
@@ -75,7 +76,7 @@ async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> No
     store.close()
     for name in ("index.sqlite", "audit.jsonl"):
         (data / name).unlink()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     try:
         assert zips(reopened) == {}, "its size is still unknown"
         assert await reopened.get(key("zip")) is not None
@@ -310,7 +311,7 @@ async def test_kill_during_eviction_leaves_a_consistent_store(
         with pytest.raises(Killed):
             store.evict(found, "")
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     try:
         assert await reopened.get(key("zip")) is None
         assert reopened.indexed_copies(key("zip")) == []
@@ -329,7 +330,7 @@ async def test_rebuilt_index_has_no_evidence_for_an_evicted_zip(store: Store, da
     (data / "index.sqlite").unlink()
     target = data / "modules" / key("zip").url_path
     target.write_bytes(content_of(key("zip")))
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     try:
         found = await reopened.get(key("zip"))
         assert found is not None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from p2pmods.store.trust.evidence import (
     FromModuleCache,
@@ -21,10 +20,8 @@ from p2pmods.store.trust.evidence import (
 from p2pmods.store.trust.file_verification import ExpectedHash, admit, check_mod
 from p2pmods.store.trust.manifest import Signers
 from p2pmods.store.types import evidence_strength
+from tests.store.opening import open_store
 from tests.store.samples import key
-
-if TYPE_CHECKING:
-    from p2pmods.store.store import Store
 
 SIGNED = Signed(("ann",))
 EVIDENCE_OF_EACH_KIND = (
@@ -53,7 +50,10 @@ def test_untrusted_signature_has_no_strength() -> None:
     assert evidence_strength((SIGNED, FromUpstream("x")), others) == evidence_strength((FromUpstream("x"),))
 
 
-def test_signed_file_is_kept_only_while_its_signer_is_trusted(store: Store) -> None:
+def test_signed_file_is_kept_only_while_its_signer_is_trusted(data, request) -> None:
+    signers = Signers()
+    store = open_store(data, signers=lambda: signers)
+    request.addfinalizer(store.close)
     name = key("mod")
     first, second = (f"module {name.module.path}\n// {word}\n".encode() for word in ("signed", "other"))
     checked = check_mod(name, first)
@@ -61,5 +61,5 @@ def test_signed_file_is_kept_only_while_its_signer_is_trusted(store: Store) -> N
     store.commit(admit(checked, source, [ExpectedHash(checked.h1 or "", SIGNED)]), first)
     other = admit(check_mod(name, second), Source(SourceKind.UPSTREAM, "x", 2.0), [])
     assert store.commit(other, second).h1 == checked.h1
-    store.set_trusted_signers(Signers(frozenset({"bob"})))
+    signers = Signers(frozenset({"bob"}))
     assert store.commit(other, second).h1 == other.file.h1

@@ -17,14 +17,15 @@ from p2pmods.store.commit import MAX_EVIDENCE
 from p2pmods.store.datadir import fs
 from p2pmods.store.files import quarantine
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
+from tests.store.opening import open_store
 from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from p2pmods.store.store import Store
     from tests.clocks import ManualClock
 
 STRAY = ModuleVersion("example.com/stray", "v1.0.0")
@@ -66,7 +67,7 @@ async def test_unknown_file_is_not_found(store: Store) -> None:
 def test_committed_files_survive_a_restart(data: Path, store: Store) -> None:
     put_all(store, proven=True)
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert read(reopened, key("zip")) == content_of(key("zip"))
     stored = reopened.get_nowait(key("mod"))
     assert stored is not None
@@ -81,7 +82,7 @@ def test_ctime_is_ignored_on_windows(data: Path, store: Store, monkeypatch: pyte
     store.close()
     stored.path.chmod(0o700)  # Change the ctime, as if lstat and fstat disagreed.
     monkeypatch.setattr(fs, "HAS_CTIME", False)
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert read(reopened, key("zip")) == content_of(key("zip"))
     damage(stored.path)
     with pytest.raises(trio.WouldBlock):
@@ -344,7 +345,7 @@ async def test_removed_module_stays_blocked_until_allowed(store: Store, data: Pa
     with pytest.raises(VersionRefused, match="p2pmods rm"):
         store.check_allowed(WIDGET)
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     with pytest.raises(VersionRefused, match="p2pmods rm"):
         reopened.get_nowait(key("mod"))
     assert reopened.lift_tombstone(WIDGET)
@@ -375,7 +376,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     with pytest.raises(VersionRefused, match="quarantined"):
         put(store, key("mod"))
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     with pytest.raises(VersionRefused, match="quarantined"):
         reopened.get_nowait(key("mod"))
     assert reopened.unpoison(WIDGET)
@@ -429,7 +430,7 @@ def test_alarm_raised_after_acknowledgment_gets_a_new_start_time(
     assert since(store) == first_raised + 10
     store.close()
     (data / "index.sqlite").unlink()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert since(reopened) == first_raised + 10
     assert reopened.alarms()[0].evidence == "folder"
     reopened.close()
@@ -451,7 +452,7 @@ def test_a_poisoned_version_is_an_alarm_until_it_is_cleared(store: Store, data: 
 
 @pytest.mark.parametrize("limits", [StoreLimits(max_quarantine_files=2), StoreLimits(max_quarantine_bytes=100)])
 def test_quarantine_respects_its_limits(data: Path, limits: StoreLimits) -> None:
-    store = Store.open(data, limits=limits)
+    store = open_store(data, limits=limits)
     for number in range(4):
         put(store, key("mod"), note="x" * number)  # about 40 bytes each
         store.quarantine(key("mod"), "damaged")
@@ -512,7 +513,7 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
     store.postpone_proofs({WIDGET: 60.0})
     assert store.unproven_due(10) == [private]
     store.close()
-    reopened = Store.open(data, clock=clock, limits=StoreLimits())
+    reopened = open_store(data, clock=clock)
     assert reopened.unproven_due(10) == [private]
     clock.now += 61
     assert set(reopened.unproven_due(10)) == {WIDGET, private}
@@ -527,7 +528,7 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
     store.count_served(SourceKind.UPSTREAM, 100)
     store.count_upload(7)
     store.close()
-    reopened = Store.open(data, clock=clock, limits=StoreLimits())
+    reopened = open_store(data, clock=clock)
     reopened.count_served(SourceKind.UPSTREAM, 20)
     reopened.count_served(SourceKind.UPSTREAM, 30)
     statistics = reopened.statistics()
@@ -545,7 +546,7 @@ def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock:
     store.count_served(SourceKind.PEER, 10)
     store._core.database.close()  # Simulate kill -9: nothing more is written.
     store._lock.release()
-    reopened = Store.open(data, clock=clock, limits=StoreLimits())
+    reopened = open_store(data, clock=clock)
     assert reopened.statistics().traffic["peer"].files == 2
     reopened.close()
 

@@ -38,6 +38,7 @@ class Foreground:
         self._has_command = has_command
         self._quiet_duration = quiet_duration
         self._max_delay = max_delay
+        self.builds: set[trio.Event] = set()  # one event for each running build, set when it finishes
         self._requests = 0
         self._busy_since = -math.inf
         self._answered_at = -math.inf
@@ -50,6 +51,10 @@ class Foreground:
     def __exit__(self, *_: object) -> None:
         self._requests -= 1
         self._answered_at = trio.current_time()
+
+    @property
+    def is_compiling(self) -> bool:
+        return bool(self.builds)
 
     @property
     def is_busy(self) -> bool:

@@ -73,9 +73,7 @@ class Server:
       a reserved connection.
     - `on_exchange` is called when a response has ended, except for a pre-rendered one. It must not block.
     - `tls` returns the context for a new connection, and makes this an HTTPS server.
-
-    The owner may set `downloaded` to a function that returns the number of bytes that handlers have downloaded so
-    far, which tells a stopping server that they are still making progress.
+    - `downloaded` counts the bytes that handlers have downloaded, which shows a stopping server their progress.
 
     A full HTTP server responds with 503. A full HTTPS server cannot do that without a handshake, and anyone on the
     network can fill it. It closes the connections that have stalled the longest, or else lets new ones wait.
@@ -94,9 +92,10 @@ class Server:
         is_exempt: Callable[[Request], bool] = lambda _request: False,
         on_exchange: Callable[[HttpExchange], None] = lambda _exchange: None,
         tls: Callable[[], ssl.SSLContext] | None = None,
+        downloaded: Callable[[], int] = lambda: 0,
     ) -> None:
         self._is_urgent = is_urgent
-        self.downloaded: Callable[[], int] = lambda: 0
+        self._downloaded = downloaded
         self._aborted = False
         self._limits = limits
         self._context = ServerContext(
@@ -195,7 +194,7 @@ class Server:
     async def _drain(self) -> None:
         """Wait until all connections have ended, or until the server gives up on them."""
         context, limits = self._context, self._limits
-        context.progress_at, downloaded = trio.current_time(), self.downloaded()
+        context.progress_at, downloaded = trio.current_time(), self._downloaded()
         is_announced = False
         with trio.move_on_after(limits.shutdown_timeout):
             while self._connections and not self._aborted:
@@ -203,7 +202,7 @@ class Server:
                     break
                 with trio.move_on_after(limits.check_interval):
                     await self.wait_no_connections()
-                if downloaded != (downloaded := self.downloaded()):
+                if downloaded != (downloaded := self._downloaded()):
                     context.progress_at = trio.current_time()
                 if not is_announced and (requests := self._count_busy()):
                     is_announced = True

@@ -271,7 +271,7 @@ class BuildCache:
         for mesh in self._meshes():
             if not mesh.policy.is_public:
                 await mesh.zip_claims.wait_warmed_up()
-                for node in filter(mesh.policy.may_sign, neighbors(mesh.links, mesh.lookups.other_directors)):
+                for node in filter(mesh.policy.access.may_sign, neighbors(mesh.links, mesh.lookups.other_directors)):
                     teammates.setdefault(node, BuildCacheClient(mesh, node, self._downloaded, self.limits))
         return teammates
 
@@ -359,7 +359,7 @@ class BuildCache:
         conflict: AttestationConflict = call.message
         nodes = {conflict.first.node, conflict.second.node}
         policies = [mesh.policy for mesh in self._meshes() if not mesh.policy.is_public]
-        are_members = all(any(policy.may_sign(node) for policy in policies) for node in nodes)
+        are_members = all(any(policy.access.may_sign(node) for policy in policies) for node in nodes)
         if self.is_on() and are_members and self._signers.listed(nodes) == nodes:
             await self._conflicts.report_conflict(conflict, peer=call.peer)
 

@@ -20,6 +20,7 @@ import structlog
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path, working_trees
 from p2pmods.builds.projects.required_files import listed_files
@@ -154,14 +155,16 @@ class Projects:
     when they were last checked. Once the list has been read, `exclusions` has the local and the removed repositories.
     """
 
-    def __init__(self, data: Path, clock: Callable[[], float], limits: ProjectLimits) -> None:
+    def __init__(
+        self, data: Path, clock: Callable[[], float], limits: ProjectLimits, *, is_followed: bool = False
+    ) -> None:
         self.version = 0
         self.missing: set[str] = set()
         self.exclusions = Exclusions()
         self.platforms: frozenset[str] = frozenset()  # those that teammates use, as GOOS-GOARCH
-        self.is_followed = False  # whether a Follower reads the projects' files
+        self.is_followed = is_followed  # whether a Follower reads the projects' files
         # Called in a worker thread with a project's module versions whenever they have changed.
-        self.on_changed: Callable[[Iterable[ModuleVersion]], None] = lambda _modules: None
+        self.on_changed: Listeners[[Iterable[ModuleVersion]]] = Listeners()
         self._limits = limits
         self._file = data / FILE_NAME
         self._clock = clock
@@ -446,7 +449,7 @@ class Projects:
         self.version += 1
         self._save(must_save=must_save)
         if old is None or old.build != new.build:
-            self.on_changed(need.key.module for need in new.build if need.is_zip)
+            self.on_changed.notify([need.key.module for need in new.build if need.is_zip])
 
     def _save(self, *, must_save: bool = False) -> None:
         self._apply_exclusions()

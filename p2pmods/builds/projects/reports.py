@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Protocol
 
-from p2pmods.builds.projects.inventory import Inventory
 from p2pmods.go.gocmd.build_mode import missing_direct_files
 
 if TYPE_CHECKING:
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
         TeamUseReport,
     )
     from p2pmods.builds.projects.follower import Follower
+    from p2pmods.builds.projects.inventory import Inventory
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
@@ -29,27 +30,28 @@ if TYPE_CHECKING:
 MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one project
 
 
+class TeamProjects(Protocol):
+    """What a node knows of its teammates' projects. See `Replicator`."""
+
+    def copies_of(self, project: KnownProject, is_ready: bool) -> CopiesReport | None: ...
+
+    def team_use(self, module: ModuleVersion) -> TeamUseReport | None: ...
+
+    def announced(self, name: str) -> Mapping[str, Iterable[Need]]: ...
+
+
+@dataclass(frozen=True)
 class ProjectReports:
-    """The reports on `projects`, with or without a running node. All methods block and raise StoreError.
+    """The reports on `projects`, with or without a running node. All methods block and raise StoreError."""
 
-    A node that replicates sets the attributes that describe its team. `copies` also takes whether the project is
-    ready on this machine.
-    """
-
-    def __init__(
-        self, projects: Projects, follower: Follower, used_files: UsedFiles, store: Store, local_files: LocalFiles
-    ) -> None:
-        self.projects = projects
-        self.follower = follower
-        self.used_files = used_files
-        self.inventory = Inventory(store)
-        self.copies: Callable[[KnownProject, bool], CopiesReport | None] = lambda _project, _is_ready: None
-        self.replication: Callable[[], ReplicationReport | None] = lambda: None
-        self.team_use: Callable[[ModuleVersion], TeamUseReport | None] = lambda _module: None
-        # Returns the files that each member of a team has announced.
-        self.announced: Callable[[str], Mapping[str, Iterable[Need]]] = lambda _team: {}
-        self._store = store
-        self._local_files = local_files
+    projects: Projects
+    follower: Follower
+    used_files: UsedFiles
+    inventory: Inventory
+    store: Store
+    local_files: LocalFiles
+    team: TeamProjects | None  # None unless the node replicates with teams
+    replication: Callable[[], ReplicationReport | None]
 
     def report(self) -> ProjectsReport:
         """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand."""
@@ -76,13 +78,14 @@ class ProjectReports:
         projects = self.projects.all()
         needs = {need for project in projects for need in project.build}
         others = {need: need.key for need in needs.difference(self.inventory.find(needs))}
-        marks = {need: mark for need, key in others.items() if (mark := self._local_files.refusal(key))}
+        marks = {need: mark for need, key in others.items() if (mark := self.local_files.refusal(key))}
         absent = self._find_absent(others) | marks.keys()
         reports: list[ProjectReport] = []
         for project in projects:
             direct = self._find_missing_direct(project)
             missing = [need.name for need in project.build if need in absent or need.name in direct]
             refused = [marks[need] for need in project.build if need in marks]
+            is_ready = not missing and not project.problem
             reports.append(
                 {
                     "directory": project.directory,
@@ -97,7 +100,7 @@ class ProjectReports:
                     "added": project.is_added,
                     "local": project.is_local,
                     "exists": project.directory not in self.projects.missing,
-                    "copies": self.copies(project, not missing and not project.problem),
+                    "copies": None if self.team is None else self.team.copies_of(project, is_ready),
                 }
             )
         return reports
@@ -106,13 +109,13 @@ class ProjectReports:
         """Return the needs that have no copy with their hash, not even in Go's module cache."""
         if not keys:
             return set()
-        held = self._local_files.filter_held(list(keys.values()))
+        held = self.local_files.filter_held(list(keys.values()))
         # The store and the pinned files may have a private version with another hash, if its tag was moved.
-        doubtful = self._store.filter_stored(held) | dict(self._store.pinned.hashes()).keys()
+        doubtful = self.store.filter_stored(held) | dict(self.store.pinned.hashes()).keys()
         return {
             need
             for need, key in keys.items()
-            if key not in held or (key in doubtful and not self._local_files.has_usable(key, need.h1 or None))
+            if key not in held or (key in doubtful and not self.local_files.has_usable(key, need.h1 or None))
         }
 
     def _find_missing_direct(self, project: KnownProject) -> set[str]:

@@ -74,7 +74,7 @@ class Session(Protocol):
 class UsedFiles:
     """The recently used files. `version` changes whenever one is added.
 
-    An owner that calls `run` also sets `is_wanted`, which returns whether the user has agreed to announce them.
+    `is_wanted` returns whether the user has agreed to announce them. It is None if nothing calls `run`.
     """
 
     def __init__(
@@ -84,9 +84,10 @@ class UsedFiles:
         module_cache: ModuleCache | None,
         clock: Callable[[], float],
         limits: ProjectLimits,
+        is_wanted: Callable[[], bool] | None,
     ) -> None:
         self.version = 0
-        self.is_wanted: Callable[[], bool] | None = None
+        self._is_wanted = is_wanted
         self._file = data / FILE_NAME
         self._projects = projects
         self._module_cache = module_cache
@@ -102,16 +103,16 @@ class UsedFiles:
 
     @property
     def is_recording(self) -> bool:
-        return self.is_wanted is not None and self.is_wanted()
+        return self._is_wanted is not None and self._is_wanted()
 
     def record_file(self, session: Session | None, result: FetchResult) -> None:
         """Record that a client on this machine has received a file."""
-        if self.is_wanted is not None:
+        if self._is_wanted is not None:
             self._served.setdefault(session, {})[result.key] = result.h1
 
     def record_tools(self, session: Session, targets: Iterable[str]) -> None:
         """Record the arguments of `go run` or `go install`, which do not request the files that they have cached."""
-        if self.is_wanted is not None and (tools := [target for target in targets if "@" in target]):
+        if self._is_wanted is not None and (tools := [target for target in targets if "@" in target]):
             self._tools[session] = tools, trio.current_time() + TOOL_TIMEOUT
 
     def recent(self) -> list[tuple[Caller, Need]]:

@@ -125,7 +125,7 @@ class Copier:
         """Copy a public zip of this machine's projects, if a peer on the LAN has it."""
         for mesh in directories(self._meshes(), key.module.path):
             usable = (holder for holder in await mesh.lookups.locate(key) if self._is_usable_provider(mesh, holder))
-            if nearby := [holder for holder in usable if not mesh.policy.is_over_vpn(holder.node)]:
+            if nearby := [holder for holder in usable if not mesh.teammates.is_over_vpn(holder.node)]:
                 self._block_check.start(key)  # The upstream may be unreachable when a build first needs the zip.
                 with (
                     suppress(PeerError, SourceError, SumdbError, StoreError),
@@ -238,7 +238,7 @@ class Copier:
 
     async def _copy_nearest_zip(self, mesh: Mesh, key: FileKey, holders: list[Provider], max_size: float) -> None:
         """Copy a zip, over a VPN only if no other provider delivers it."""
-        nearby = [holder for holder in holders if not mesh.policy.is_over_vpn(holder.node)]
+        nearby = [holder for holder in holders if not mesh.teammates.is_over_vpn(holder.node)]
         if nearby and nearby != holders:
             with suppress(PeerError):
                 return await self._copy_zip(mesh, key, nearby, max_size)

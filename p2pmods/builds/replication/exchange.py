@@ -74,9 +74,8 @@ class CatalogExchange:
             mesh.links.on(CatalogsChanged, partial(self._on_notice, mesh))
             for request in (ListCatalogs, GetCatalog, GetFingerprints, GetNeeds):
                 mesh.links.on(request, partial(self._on_request, mesh))
-            mesh.holders.announced = partial(self._holders, mesh.swarm.name)
 
-    def _holders(self, name: str, module: ModuleVersion) -> Iterable[str]:
+    def holders(self, name: str, module: ModuleVersion) -> Iterable[str]:
         return () if (team := self.teams.get(name)) is None else team.catalogs.holders(module)
 
     async def run(self, foreground: Foreground) -> None:
@@ -84,7 +83,7 @@ class CatalogExchange:
         while True:
             await self._load_teams()
             for team in list(self.teams.values()):
-                team.catalogs.expire(team.mesh.policy.is_member, now=time.time())
+                team.catalogs.expire(team.mesh.policy.access.is_member, now=time.time())
                 if team.mesh.policy.is_serving:
                     if not foreground.has_priority:  # Notices still go out, because one may withdraw a project.
                         await self._read_logs(team)
@@ -224,7 +223,7 @@ class _LogReader:
         try:
             listing, _ = await self._request(ListCatalogs(neighbor.cursor), CatalogList)
             for version in listing.versions:
-                is_member = self._mesh.policy.is_member(version.node)
+                is_member = self._mesh.policy.access.is_member(version.node)
                 if is_member and self._catalogs.wants(version.node, version.serial, now=time.time()):
                     await self._read_catalog(version.node)
         except BaseException:

@@ -23,10 +23,7 @@ BUSY_START_INTERVAL: Final = 0.5  # seconds between the starts of downloads on a
 
 
 class CopyGate:
-    """Holds back background downloads while the network policy forbids them, and while commands are running.
-
-    The owner sets `is_compiling`.
-    """
+    """Holds back background downloads while the network policy forbids them, and while commands are running."""
 
     def __init__(
         self,
@@ -36,7 +33,6 @@ class CopyGate:
         data: Path,
         limits: SeedLimits,
     ) -> None:
-        self.is_compiling: Callable[[], bool] = lambda: False
         self._foreground = foreground
         self._network = network
         self._meshes = meshes
@@ -58,7 +54,7 @@ class CopyGate:
         """Wait a limited time while a build is running or, for a copy `for_others`, while many peers are served."""
         await self._network.wait_known()
         with trio.move_on_after(self._limits.max_busy_delay):
-            while self.is_compiling() or (for_others and self._uploads_in_flight() >= self._limits.busy_uploads):  # noqa: ASYNC110 - no event to wait for
+            while self._foreground.is_compiling or (for_others and self._has_many_uploads()):  # noqa: ASYNC110 - no event to wait for
                 await trio.sleep(self._limits.max_busy_delay / 40)
         await self._foreground.wait_idle()
 
@@ -73,5 +69,5 @@ class CopyGate:
                 await trio.sleep(BUSY_START_INTERVAL)
         return self.problem(for_others=for_others)
 
-    def _uploads_in_flight(self) -> int:
-        return sum(mesh.sender.statistics().in_flight for mesh in self._meshes())
+    def _has_many_uploads(self) -> bool:
+        return sum(mesh.sender.statistics().in_flight for mesh in self._meshes()) >= self._limits.busy_uploads

@@ -27,8 +27,9 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.base.problems import Problem
-    from p2pmods.base.reports.projects import TeamUseReport
+    from p2pmods.base.reports.projects import CopiesReport, TeamUseReport
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.registry import KnownProject
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.exchange import CatalogExchange
     from p2pmods.builds.replication.gate import CopyGate
@@ -131,7 +132,7 @@ class Replicator:
         here = no_go()
         for team, view in zip(teams, views, strict=True):
             # An empty catalog withdraws an earlier one.
-            if (any(view.role) or view.node in view.members) and team.mesh.policy.is_member(view.node):
+            if (any(view.role) or view.node in view.members) and team.mesh.policy.access.is_member(view.node):
                 platform = (
                     f"{here.system}-{here.machine}" if view.role.announces and not self._planner.is_seed else ""
                 )
@@ -196,6 +197,9 @@ class Replicator:
     def catalog_cursors(self) -> object:
         """Return a value that changes whenever a catalog does."""
         return [team.catalogs.cursor for team in self._exchange.teams.values()]
+
+    def copies_of(self, project: KnownProject, is_ready: bool) -> CopiesReport | None:
+        return self.plan.copies_of(project, is_ready)
 
     def announced(self, name: str) -> dict[str, set[Need]]:
         """Return the files that the projects of each member of the team `name` need. Blocks."""

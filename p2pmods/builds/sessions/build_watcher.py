@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.reports.sessions import CompiledCounts
     from p2pmods.builds.buildcache.go_build_query import Build
@@ -55,7 +56,7 @@ class BuildWatcher:
     """Watches for `go` commands that compile.
 
     A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment. The
-    packages that are downloaded for a command are recorded in `go_sessions`. The owner sets `project_limits` if the
+    packages that are downloaded for a command are recorded in `go_sessions`. `project_limits` is None unless the
     node keeps projects.
     """
 
@@ -66,8 +67,10 @@ class BuildWatcher:
         privacy: Privacy,
         addresses: SelfAddresses,
         environ: Mapping[str, str],
+        foreground: Foreground,
+        project_limits: ProjectLimits | None,
     ) -> None:
-        self.project_limits: ProjectLimits | None = None
+        self._project_limits = project_limits
         self._cache = cache
         self._go_sessions = go_sessions
         self._limits = cache.limits
@@ -75,11 +78,7 @@ class BuildWatcher:
         self._addresses = addresses
         self._environ = environ
         self._last_busy = trio.current_time()
-        self._tracked: set[trio.Event] = set()  # one event for each running build, set when it finishes
-
-    @property
-    def is_compiling(self) -> bool:
-        return bool(self._tracked)
+        self._tracked = foreground.builds
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch for builds until canceled. It does nothing unless projects are kept or packages are shared."""
@@ -88,8 +87,8 @@ class BuildWatcher:
             task_status.started()
             while True:
                 async with open_tasks() as unshared:
-                    if self.project_limits is not None and not self._cache.is_on():
-                        unshared.start_soon(supervised, "builds", self._watch_projects, tasks, self.project_limits)
+                    if self._project_limits is not None and not self._cache.is_on():
+                        unshared.start_soon(supervised, "builds", self._watch_projects, tasks, self._project_limits)
                     await wait_for_file(self._cache.switch, self._limits.disabled_poll_interval)
                     unshared.cancel_scope.cancel()
                 await self._watch(tasks)
@@ -152,7 +151,7 @@ class BuildWatcher:
         proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
         urls = list(filter(self._addresses.matches, proxies)) if build.is_local else []
         # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
-        if urls and self.project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
+        if urls and self._project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
             tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
         if period is not None:
             self._cache.history.add(period)

@@ -12,18 +12,16 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from p2pmods.base.errors import UserError
-from p2pmods.base.suggested_commands import set_node_selector, suggest
+from p2pmods.base.suggested_commands import set_node_selector
 from p2pmods.base.system.files import other_owner
 from p2pmods.cli.terminal.output import warn
-from p2pmods.store.limits import StoreLimits
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.cli.installer.service.settings import ServiceSettings
     from p2pmods.config import Config
-    from p2pmods.store.store import Store
 
 SERVICE_ORIGIN: Final = "service.json"
 # If true, the next lookup of the data directory also warns if the node's version differs from this program's.
@@ -135,20 +133,3 @@ def point_hints_at(data: Path) -> None:
 
 class NoStore(UserError):
     """The data directory has no store, because no node has ever run on it."""
-
-
-@contextlib.contextmanager
-def opened_store(data: Path) -> Iterator[Store]:
-    """Open the store in `data` for the duration of the block.
-
-    Raises NoStore instead of creating a store if no node has ever run there.
-    """
-    from p2pmods.store.store import Store
-
-    if not (data / "modules").is_dir():
-        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('start')}`")
-    store = Store.open(data, limits=StoreLimits())
-    try:
-        yield store
-    finally:
-        store.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from http import HTTPStatus
@@ -16,14 +16,16 @@ import trio
 
 from p2pmods.base.concurrency.supervision import Tasks, open_tasks
 from p2pmods.base.errors import UserError, leaf_exceptions
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile
 from p2pmods.builds.projects.follower import Follower
+from p2pmods.builds.projects.inventory import Inventory
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.cli.client.control_api import NodeRefused
-from p2pmods.cli.client.settings_and_store import load_settings, opened_store
+from p2pmods.cli.client.settings_and_store import NoStore, load_settings
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
@@ -39,7 +41,9 @@ from p2pmods.node.control.store_commands import StoreCommands
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 from p2pmods.store.datadir.identity_file import saved_node_id
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
+from p2pmods.store.store import Store
 from p2pmods.store.trust.manifest import Signers
 
 if TYPE_CHECKING:
@@ -49,7 +53,6 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.config import Config
     from p2pmods.sources.upstream.goproxy_list import Upstream
-    from p2pmods.store.store import Store
 
 
 @dataclass(frozen=True)
@@ -88,10 +91,15 @@ class StoppedNode(TypedClient):
             ) from None
 
 
-def local_files_in(store: Store, config: Config | None) -> LocalFiles:
-    """Put the rules and signers of `config` and its teams into effect in `store`, and return a node's view."""
-    if config is None:
-        return LocalFiles(store, None)
+def opened_store(data: Path, config: Config | None, *, may_create: bool = False) -> closing[Store]:
+    """Open the store in `data` with the rules and signers of `config` and its teams. Raises NoStore."""
+    if not may_create and not (data / "modules").is_dir():
+        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('start')}`")
+    rules, signers = (Rules(), Signers()) if config is None else _rules_and_signers(data, config)
+    return closing(Store.open(data, limits=StoreLimits(), rules=lambda: rules, signers=lambda: signers))
+
+
+def _rules_and_signers(data: Path, config: Config) -> tuple[Rules, Signers]:
     try:
         teams = read_memberships(config).all_teams
         documents = list(read_documents(config.data, teams).values())
@@ -99,12 +107,12 @@ def local_files_in(store: Store, config: Config | None) -> LocalFiles:
         teams = []
         documents = with_policy_copies(config.data, ())
     rules = Rules(config.deny, config.allow, TeamRestrictions.of(documents).rules)
-    store.set_rules(lambda: rules)
     removed = SharedPaths.from_config(config, teams, documents).removed_signers
-    store.set_trusted_signers(
-        Signers(frozenset(config.signers), config.need, saved_node_id(store.data) or "", removed)
-    )
-    return LocalFiles(store, ModuleCache(config.module_cache) if config.module_cache else None)
+    return rules, Signers(frozenset(config.signers), config.need, saved_node_id(data) or "", removed)
+
+
+def local_files_in(store: Store, config: Config | None) -> LocalFiles:
+    return LocalFiles(store, ModuleCache(config.module_cache) if config and config.module_cache else None)
 
 
 @dataclass(frozen=True)
@@ -118,17 +126,18 @@ class _DirectoryState:
     @cached_property
     def commands(self) -> StoreCommands:
         """The operations on the store. If the settings cannot be read, results that depend on them are omitted."""
-        store, config = self.opened.enter_context(opened_store(self.data)), None
+        config = None
         with suppress(UserError):
             config = load_settings({"data": str(self.data)}, show_notices=False)
+        store = self.opened.enter_context(opened_store(self.data, config))
         local_files = local_files_in(store, config)
         projects = Projects(self.data, time.time, ProjectLimits())
         follower = Follower(projects, os.environ, ProjectLimits())
-        used_files = UsedFiles(self.data, projects, None, time.time, ProjectLimits())
+        used_files = UsedFiles(self.data, projects, None, time.time, ProjectLimits(), is_wanted=None)
         return StoreCommands(
             store,
             local_files,
-            ProjectReports(projects, follower, used_files, store, local_files),
+            ProjectReports(projects, follower, used_files, Inventory(store), store, local_files, None, lambda: None),
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import P2pmodsError
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.policy.rules import Rules
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
+
+    from p2pmods.config.policy.rules import Rules
 
 
 class MarkState(StrEnum):
@@ -100,9 +101,8 @@ class Marks:
     `rules` returns the rules that are in effect, and every version that they deny counts as marked.
     """
 
-    def __init__(self, saved: Iterable[Mark] = ()) -> None:
-        no_rules = Rules()
-        self.rules: Callable[[], Rules] = lambda: no_rules
+    def __init__(self, saved: Iterable[Mark], rules: Callable[[], Rules]) -> None:
+        self.rules = rules
         self._saved: dict[str, dict[str, dict[MarkState, Mark]]] = {}  # by path, then by version
         for mark in saved:
             Marks.add(self, mark)

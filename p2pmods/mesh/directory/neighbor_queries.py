@@ -210,7 +210,7 @@ class TeamManifests:
         except (InvalidPath, InvalidVersion):
             return
         conflict = module, notice.first, notice.second
-        is_credible = self._policy.is_team_module(module.path) and self._policy.may_sign(call.peer)
+        is_credible = self._policy.is_team_module(module.path) and self._policy.access.may_sign(call.peer)
         if is_credible and await self._peer_files.handle_conflict(call.peer, *conflict):
             await self.report_conflict(*conflict)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -16,6 +16,7 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import PeerError, PeerRefused, PeerTimeout
 from p2pmods.base.httpd.listening import accept_from
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.connection import Link, OtherSecret
@@ -82,7 +83,38 @@ class Trial:
 
     may_try: Callable[[str], bool]
     message_class: type
-    run: Callable[[str], Awaitable[object]]
+    run: Callable[[Links, str], Awaitable[object]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LinkRules:
+    """What a pool needs to know from the layers above it."""
+
+    is_welcome: Callable[[str], bool]  # whether a node may have a link; call `close_unwelcome` when that changes
+    trial: Trial | None
+    may_dial: Callable[[Endpoint], Awaitable[bool]]  # checks an address that another node supplied
+    introduce: Callable[[str], Awaitable[None]]  # has an unreachable node dial this one, or raises PeerError
+    is_probed: Callable[[str], bool]  # whether failure detection finds a peer alive, so that rare pings are enough
+    is_tunnel: Callable[[str], bool]  # whether a local address is a VPN's, whose links never replace one on the LAN
+
+
+async def _allow_any(_endpoint: Endpoint) -> bool:
+    await trio.lowlevel.checkpoint()
+    return True
+
+
+async def _no_introductions(node_id: str) -> None:
+    raise PeerError(node_id, "unreachable, and no peer can broker a connection")
+
+
+UNRESTRICTED: Final = LinkRules(
+    is_welcome=lambda _node_id: True,
+    trial=None,
+    may_dial=_allow_any,
+    introduce=_no_introductions,
+    is_probed=lambda _node_id: False,
+    is_tunnel=lambda _local_host: False,
+)
 
 
 class Links:
@@ -105,6 +137,7 @@ class Links:
         *,
         listeners: Sequence[socket.socket],
         addresses: Callable[[str], list[Endpoint]],
+        rules: LinkRules,
         directory: Path,
         limits: LinkLimits,
         budget: ReceiveBudget | None = None,
@@ -116,6 +149,7 @@ class Links:
         self.limits = limits
         self.budget = budget or ReceiveBudget()
         self.addresses = addresses
+        self.rules = rules
         self._listeners = tuple(listeners)
         self._listening = trio.CancelScope()
         self._key, self._directory = key, directory
@@ -126,35 +160,24 @@ class Links:
         # Whether a teammate has refused this node because the team has replaced the secret.
         self.is_secret_stale = False
         # Called with a peer's ID and IP address when a link to it opens, and again when it ends.
-        self.on_seen: Callable[[str, str], None] = lambda _node_id, _host: None
+        self.on_seen: Listeners[[str, str]] = Listeners()
         self._buffer = bytearray(READ_SIZE)
         self._handlers: dict[type, Handler] = {}
         self.table = LinkTable[Link](self.node_id, self.limits)
         self._admission = Admission(self.limits, self.table)
         self.adaptive_timeout = AdaptiveTimeout()
-        # Asks a director to make an unreachable node dial this one. Raises PeerError.
-        self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions
         self._dialer = Dialer(
             lambda node_id: self.addresses(node_id),
             self._open_untrusted,
-            lambda node_id: self.introduce(node_id),
+            rules.introduce,
             self.limits.dial_timeout,
             self.adaptive_timeout,
         )
-        # Decides whether an address that another node supplied may be dialed.
-        self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
         # The kinds of request that each node has refused as unknown.
         self.outdated: BoundedDict[str, set[type]] = BoundedDict(MAX_OUTDATED)
-        self._is_allowed: Callable[[str], bool] = lambda _node_id: True  # decides which nodes may have links
-        # Whether the team's document lets a node have a link. Call `close_unwelcome` when the answer changes.
-        self.is_welcome: Callable[[str], bool] = lambda _node_id: True
-        self.trial: Trial | None = None
+        self._kept: frozenset[str] | None = None  # after a rotation, the only nodes that may have links
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
-        # Whether failure detection reports a peer as alive. Its link then needs only rare pings.
-        self.is_probed: Callable[[str], bool] = lambda _node: False
-        # Whether a local address is a VPN's. A link that is dialed from it never replaces one on the LAN.
-        self.is_tunnel: Callable[[str], bool] = lambda _local_host: False
         self._on_linked = on_linked
         self._on_unlinked = on_unlinked
         self._dialed = self._accepted = self._rejected = self._failed = 0
@@ -321,7 +344,7 @@ class Links:
 
     def keep_only(self, nodes: frozenset[str], reason: str) -> None:
         """Allow links only to `nodes` from now on, and close all others."""
-        self._is_allowed = frozenset(filter(self._is_allowed, nodes)).__contains__
+        self._kept = nodes if self._kept is None else self._kept & nodes
         for link in self.table:
             if link.peer not in nodes:
                 link.end(reason)
@@ -329,7 +352,7 @@ class Links:
     def close_unwelcome(self) -> None:
         """Close the links to the nodes that fail `is_welcome`."""
         for link in self.table:
-            if link.is_secure and not link.is_on_trial and not self.is_welcome(link.peer):
+            if link.is_secure and not link.is_on_trial and not self.rules.is_welcome(link.peer):
                 link.end(UNWELCOME_REASON)
 
     def stop_listening(self) -> None:
@@ -343,24 +366,24 @@ class Links:
 
         It has links only to the nodes for which `is_allowed` is true. Add it to `side_pools` while it runs.
         """
-        pool = self._side_pool(swarm, on_linked)
+        pool = self._side_pool(swarm, replace(UNRESTRICTED, is_welcome=is_allowed), on_linked)
         pool._contexts.server.set_alpn_protocols([FORMER_SECRET_ALPN])
-        pool._is_allowed = is_allowed
         return pool
 
     def for_entrance(self, swarm: Swarm) -> Links:
         """Like `for_former_secret`, for the team's entrance, which accepts any node."""
-        pool = self._side_pool(swarm, lambda _node_id: None)
+        pool = self._side_pool(swarm, UNRESTRICTED, lambda _node_id: None)
         for context in (pool._contexts.server, pool._contexts.client):
             context.set_alpn_protocols([ENTRANCE_ALPN])
         return pool
 
-    def _side_pool(self, swarm: Swarm, on_linked: Callable[[str], None]) -> Links:
+    def _side_pool(self, swarm: Swarm, rules: LinkRules, on_linked: Callable[[str], None]) -> Links:
         return Links(
             swarm,
             self._key,
             listeners=(),
             addresses=lambda _node_id: [],
+            rules=rules,
             directory=self._directory,
             limits=self.limits,
             on_linked=on_linked,
@@ -368,7 +391,7 @@ class Links:
 
     async def drain(self, reason: str) -> None:
         """Stop opening links and accepting requests, and return when the requests in flight have finished."""
-        self._is_allowed = lambda _node_id: False
+        self._kept = frozenset()
         links = list(self.table)
         for link in links:
             link.retire(reason)
@@ -405,29 +428,29 @@ class Links:
                 raise PeerError(link.host, "it is for another pool")
 
     def admit(self, link: Link) -> None:
-        if not self._is_allowed(link.peer):
+        if self._kept is not None and link.peer not in self._kept:
             raise PeerError(link.peer, "the team's secret was rotated")
-        if not self.is_welcome(link.peer):
-            if link.is_on_trial or self.trial is None or not self.trial.may_try(link.peer):
+        if not self.rules.is_welcome(link.peer):
+            if link.is_on_trial or self.rules.trial is None or not self.rules.trial.may_try(link.peer):
                 raise PeerError(link.peer, OtherSecret(UNWELCOME_REASON))
             link.is_on_trial = True
             return
         # During a rotation, a link to the peer's pool for a former secret must not replace the one to its old mesh.
         if link.is_dialer and _is_former(link) and self.is_linked(link.peer):
             raise PeerError(link.peer, "duplicate connection")
-        existing = self.table.find(link.peer) if link.is_dialer and self.is_tunnel(link.local_host) else None
-        if existing is not None and not self.is_tunnel(existing.local_host):
+        existing = self.table.find(link.peer) if link.is_dialer and self.rules.is_tunnel(link.local_host) else None
+        if existing is not None and not self.rules.is_tunnel(existing.local_host):
             raise PeerError(link.peer, _DETOUR_REASON)
         link.is_on_trial = False
         self.table.admit(link)
 
     async def decide_trial(self, link: Link) -> None:
-        if self.trial is not None:
-            await self.trial.run(link.peer)
+        if self.rules.trial is not None:
+            await self.rules.trial.run(self, link.peer)
         self.admit(link)
 
     def is_for_trial(self, message_class: type) -> bool:
-        return self.trial is not None and message_class is self.trial.message_class
+        return self.rules.trial is not None and message_class is self.rules.trial.message_class
 
     def opened(self, link: Link) -> None:
         self._admission.opened(link)
@@ -438,7 +461,7 @@ class Links:
         if not link.is_dialer:
             self._dialer.on_inbound_link(link.peer, link)
         self._on_linked(link.peer)
-        self.on_seen(link.peer, link.host.removeprefix("::ffff:"))
+        self.on_seen.notify(link.peer, link.host.removeprefix("::ffff:"))
 
     def handler_for(self, message_class: type) -> Handler | None:
         return self._handlers.get(message_class)
@@ -454,15 +477,8 @@ class Links:
         links = self.table if self.is_for_trial(type(message)) else ()
         return next((link for link in links if link.peer == node_id and link.is_on_trial and link.is_live), None)
 
-    async def _allow_any(self, _endpoint: Endpoint) -> bool:
-        await trio.lowlevel.checkpoint()
-        return True
-
-    async def _no_introductions(self, node_id: str) -> None:
-        raise PeerError(node_id, "unreachable, and no peer can broker a connection")
-
     async def _open_untrusted(self, endpoint: Endpoint, expect: str | None) -> Link:
-        if not await self.may_dial(endpoint):
+        if not await self.rules.may_dial(endpoint):
             raise PeerError(expect or str(endpoint), f"no response at its advertised address {endpoint}")
         return await self._open(endpoint, expect)
 
@@ -540,7 +556,7 @@ class Links:
             log.debug("peer connection closed", peer=link.peer or link.host, reason=link.reason)
             if was_open and self._nursery is not None and self.table.find(link.peer) is None:
                 with error_boundary("peer disconnect handler", peer=link.peer):
-                    self.on_seen(link.peer, link.host.removeprefix("::ffff:"))
+                    self.on_seen.notify(link.peer, link.host.removeprefix("::ffff:"))
                     self._on_unlinked(link.peer)
 
     def _require_nursery(self) -> trio.Nursery:
@@ -559,6 +575,6 @@ class Links:
         """Close idle links, and apply the current ping interval to the rest."""
         self.table.close_idle(now=trio.current_time())
         for link in self.table:
-            is_probed = link.is_secure and self.is_probed(link.peer)  # Before the handshake, it has no node ID.
+            is_probed = link.is_secure and self.rules.is_probed(link.peer)  # It has no ID before the handshake.
             link.mux.set_ping_interval(self.limits.crowded_ping_interval if is_probed else self.table.ping_interval)
             link.flush()  # This updates its timer.

@@ -17,9 +17,6 @@ from p2pmods.mesh.messages import LinkStatus
 from p2pmods.protocol.identity.records import LOW_BATTERY, METERED, PAUSED, SPARED
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.roles_driver import RoleDriver
@@ -31,15 +28,11 @@ _REASONS: Final = {PAUSED: "paused", METERED: "metered connection", LOW_BATTERY:
 class TeammateStatus:
     """Exchanges `LinkStatus` notices in a team. In the public swarm, it sends nothing and believes nothing."""
 
-    def __init__(
-        self, links: Links, roles: RoleDriver, policy: SharingPolicy, local_addresses: Callable[[], LocalAddresses]
-    ) -> None:
+    def __init__(self, links: Links, roles: RoleDriver, policy: SharingPolicy) -> None:
         self._links = links
         self._roles = roles
         self._policy = policy
-        self._local_addresses = local_addresses
         self._reported: dict[str, LinkStatus] = {}  # by linked node
-        links.is_tunnel = self._is_tunnel
         links.on(LinkStatus, self._handle_notice)
 
     def is_over_vpn(self, node: str) -> bool:
@@ -48,10 +41,7 @@ class TeammateStatus:
         return self._has_tunnel_to(node) or (reported is not None and reported.is_over_vpn)
 
     def _has_tunnel_to(self, node: str) -> bool:
-        return self._is_tunnel(self._links.local_host(node))
-
-    def _is_tunnel(self, local_host: str) -> bool:
-        return not self._policy.is_public and local_host in self._local_addresses().vpn_addresses
+        return self._links.rules.is_tunnel(self._links.local_host(node))
 
     def why_not_uploading(self, node: str) -> str | None:
         """Return why a teammate says that it sends nothing, even as a last resort, or None."""

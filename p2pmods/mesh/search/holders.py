@@ -48,8 +48,8 @@ CHECK_PAUSE: Final = 10.0  # seconds between checks, because every connection on
 class Holders:
     """Chooses the peers to ask for a module version, and sends them requests.
 
-    `view` returns the known directors, and `pollers` the nodes that get their list from this one. The owner assigns
-    `announced`, which returns the members whose catalogs list a version.
+    `view` returns the known directors, and `pollers` the nodes that get their list from this one.
+    `announced` returns the members whose catalogs list a version.
     """
 
     def __init__(
@@ -60,8 +60,11 @@ class Holders:
         *,
         view: Callable[[], View],
         pollers: Callable[[], Iterable[str]],
+        announced: Callable[[ModuleVersion], Iterable[str]],
+        is_remote: Callable[[str], bool],
     ) -> None:
-        self.announced: Callable[[ModuleVersion], Iterable[str]] = lambda _module: ()
+        self.announced = announced
+        self.is_remote = is_remote  # whether a node is a teammate that is reached over a VPN
         self._links = links
         self._policy = policy
         self._bans = bans
@@ -138,9 +141,6 @@ class Holders:
         if self._policy.is_public or directors.isdisjoint({*self._bans.relay_only_nodes(), *self._links.outdated}):
             return []
         return sorted(self._links.linked() & directors)
-
-    def is_remote(self, node: str) -> bool:
-        return not self._policy.is_public and self._policy.is_over_vpn(node)
 
     def remember(self, module: ModuleVersion, node: str) -> None:
         """Record that `node` says that it has files of the version."""

@@ -6,12 +6,15 @@ Most nodes have no such team, so the modules that handle documents are imported 
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from p2pmods.config.team_document import read_document
+from p2pmods.mesh.links.pool import Links, Trial
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, Access
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.config.team_document import SavedDocument
+    from p2pmods.config.values import SwarmSetting
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.document_sync import DocumentSync
     from p2pmods.mesh.team.rotation import Rotation, Teams
@@ -40,6 +44,7 @@ class AdministeredTeams:
         teams: Teams,
         rotation: Rotation,
         data: Path,
+        audit: AuditLog | None,
         nursery: Tasks,
         apply_policies: Callable[[], Awaitable[None]],
     ) -> None:
@@ -48,6 +53,7 @@ class AdministeredTeams:
         self._teams = teams
         self._rotation = rotation
         self._data = data
+        self._audit = audit
         self._nursery = nursery
         self._apply_policies = apply_policies
 
@@ -63,23 +69,44 @@ class AdministeredTeams:
                 from p2pmods.mesh.team.team_document import TeamDocument
 
                 saved = read_document(self._data, team)
-                self.documents[team.name] = TeamDocument(self._data, team, saved, partial(self._on_change, team.name))
+                on_change = partial(self._on_change, team.name)
+                self.documents[team.name] = TeamDocument(self._data, team, saved, self._audit, on_change)
 
     def saved(self) -> list[SavedDocument]:
         return [document.saved for document in self.documents.values() if document.saved is not None]
 
-    def attach(self, mesh: Mesh, key: Callable[[], Ed25519PrivateKey], audit: AuditLog) -> None:
-        """Apply its team's document to a new mesh, before the mesh runs."""
+    def access(self, swarm: SwarmSetting) -> Access:
+        """Return the rights of the nodes in `swarm`, which follow its document if it has an administrator."""
+        if not swarm.team_id or (secret := swarm.secret) is None:
+            return OPEN_ACCESS
+        from p2pmods.protocol.team.messages import GetEntries
+
+        document = self.documents.get(swarm.name)
+        if document is None or document.team_id != swarm.team_id:  # Another team has the same name.
+            return replace(OPEN_ACCESS, is_welcome=lambda _node: False)
+
+        async def run_trial(links: Links, node: str) -> None:
+            if self.documents.get(swarm.name) is document:  # The node may have left the team.
+                await self.syncs[swarm.name].run_trial(links, node)
+
+        return Access(
+            is_welcome=lambda node: document.current.may_link(node, secret, document.jobs.get(node)),
+            is_member=lambda node: node in document.current.members,
+            may_sign=lambda node: document.current.may_sign(node),
+            trial=Trial(lambda node: document.current.may_claim(node, secret), GetEntries, run_trial),
+        )
+
+    def serve(self, mesh: Mesh, key: Callable[[], Ed25519PrivateKey]) -> None:
+        """Exchange its team's document in a new mesh. Call this before the mesh runs."""
         from p2pmods.mesh.team.document_sync import DocumentSync
 
         document = self.documents.get(name := mesh.swarm.name)
-        if document is None or document.team_id != mesh.team_id:  # Another team has the same name.
-            mesh.links.is_welcome = lambda _node: False
+        if document is None or document.team_id != mesh.team_id:
             return
-        if name not in self.syncs:
-            document.audit = audit
-            self.syncs[name] = DocumentSync(document, self._teams, self._rotation, key, self._nursery)
-        self.syncs[name].attach(mesh)
+        if name in self.syncs:
+            self.syncs[name].move_to(mesh)
+        else:
+            self.syncs[name] = DocumentSync(document, mesh, self._teams, self._rotation, key, self._nursery)
 
     def unknown_policies(self) -> Counter[str]:
         """Count the teams of which no policy applies, by the reason."""

@@ -29,7 +29,6 @@ from p2pmods.base.errors import MalformedData, PeerError, PeerRefused, UserError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.joined_swarms import new_secret
 from p2pmods.config.values import parse_address
-from p2pmods.mesh.links.pool import Trial
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.team.rotation import ROSTER_REFRESH_INTERVAL, ROTATION_POLL_INTERVAL
 from p2pmods.mesh.team.secret_rotation import (
@@ -71,7 +70,6 @@ if TYPE_CHECKING:
     from p2pmods.protocol.team.entries import Claim, Signed
 
 MAX_PEERS: Final = 1024  # nodes whose last exchange is remembered
-MAX_JOBS: Final = 4096  # CI jobs whose claims are remembered
 # Seconds after its start for which a node that needs the document waits for it: if no address responds, and at most.
 MIN_CONTACT_WAIT: Final = 2.0
 MAX_CONTACT_WAIT: Final = 8.0
@@ -92,6 +90,7 @@ class DocumentSync:
     def __init__(
         self,
         document: TeamDocument,
+        mesh: Mesh,
         teams: Teams,
         rotation: Rotation,
         key: Callable[[], Ed25519PrivateKey],
@@ -104,52 +103,45 @@ class DocumentSync:
         self._rotation = rotation
         self._key = key
         self._nursery = nursery
-        self._mesh: Mesh | None = None
-        self._entrance: Links | None = None
-        self._entrance_scope = trio.CancelScope()
+        self._mesh = mesh
         self._scope = trio.CancelScope()
         self._changed = trio.Event()
         self._told: BoundedDict[str, Version] = BoundedDict(MAX_PEERS)  # the `_version` that each node has, or will
-        self._jobs: BoundedDict[str, bytes] = BoundedDict(MAX_JOBS)  # the ID of the CI ticket that each has claimed
         self._untold: set[str] = set()  # nodes with which the last exchange failed
         self._busy: set[str | Address] = set()
         self._strangers = trio.CapacityLimiter(1)  # Anyone who has seen an invite can make this node verify entries.
         self._retry = Retry(f"switch to the secret of team {document.name}", Backoff(1.0))
         self._is_leaving = False
         self._state = document.current.state if document.current.entries else None
+        self._open_entrance()
+        self.move_to(mesh)
+        nursery.start_soon(_run_in, self._scope, partial(supervised, "team document", self._run))
 
-    def attach(self, mesh: Mesh) -> None:
-        """Apply the document to the team's new mesh. Call this after `Rotation.attach`, before the mesh runs."""
-        document, on_seen = self.document, mesh.links.on_seen
-
-        def wake_on_seen(node: str, host: str) -> None:
-            on_seen(node, host)
-            self._untold.discard(node)
-            self._changed.set()
-
-        mesh.links.is_welcome = lambda node: document.current.may_link(node, mesh.swarm.secret, self._jobs.get(node))
-        mesh.links.trial = Trial(
-            lambda node: document.current.may_claim(node, mesh.swarm.secret),
-            GetEntries,
-            partial(self._exchange, mesh.links, wants_claim=True),
-        )
-        mesh.policy.is_member = lambda node: node in document.current.members
-        mesh.policy.may_sign = lambda node: document.current.may_sign(node)
-        mesh.links.on(GetEntries, partial(self._handle, mesh.links))
-        mesh.links.on_seen = wake_on_seen
-        mesh.on_other_secret = self._on_other_secret
-        swarm = entrance(document.name, document.team_id)
-        if self._entrance is None or self._entrance.node_id != mesh.node_id:
-            self._entrance_scope.cancel()
-            self._entrance, self._entrance_scope = mesh.links.for_entrance(swarm), trio.CancelScope()
-            self._entrance.on(GetEntries, partial(self._handle, self._entrance))
-            self._nursery.start_soon(_run_in, self._entrance_scope, self._entrance.run)
-        mesh.links.side_pools[swarm.discovery_tag] = self._entrance
-        if self._mesh is None:
-            self._nursery.start_soon(_run_in, self._scope, partial(supervised, "team document", self._run))
+    def move_to(self, mesh: Mesh) -> None:
+        """Exchange the document in the team's newest mesh. Call this before the mesh runs."""
         self._mesh = mesh
-        mesh.add_addresses(map(parse_address, document.current.addresses))
+        mesh.links.on(GetEntries, partial(self._handle, mesh.links))
+        mesh.links.on_seen.append(self._on_seen)
+        mesh.on_other_secret.append(self._on_other_secret)
+        if self._entrance.node_id != mesh.node_id:
+            self._entrance_scope.cancel()
+            self._open_entrance()
+        mesh.links.side_pools[entrance(self.document.name, self.document.team_id).discovery_tag] = self._entrance
+        mesh.add_addresses(map(parse_address, self.document.current.addresses))
         self._changed.set()
+
+    def _open_entrance(self) -> None:
+        self._entrance: Links = self._mesh.links.for_entrance(entrance(self.document.name, self.document.team_id))
+        self._entrance_scope: trio.CancelScope = trio.CancelScope()
+        self._entrance.on(GetEntries, partial(self._handle, self._entrance))
+        self._nursery.start_soon(_run_in, self._entrance_scope, self._entrance.run)
+
+    def _on_seen(self, node: str, _host: str) -> None:
+        self._untold.discard(node)
+        self._changed.set()
+
+    async def run_trial(self, links: Links, node: str) -> None:
+        await self._exchange(links, node, wants_claim=True)
 
     def stop(self) -> None:
         self._scope.cancel()
@@ -169,8 +161,7 @@ class DocumentSync:
         """Try again to join, with the ticket that the team has now."""
         self.refusals.clear()
         self._told.clear()
-        if self._mesh is not None:
-            self._mesh.rediscover()
+        self._mesh.rediscover()
 
     def editor(self, document: Document) -> Editor:
         return Editor(document, self._key(), int(time.time()))
@@ -179,10 +170,10 @@ class DocumentSync:
         """Wait until the node has exchanged the document with a member, unless none seems to be online."""
         answered_at = math.inf
         while not self.is_current or answered_at < math.inf:
-            if (mesh := self._mesh) is None or (team := self._team) is None:
+            if (team := self._team) is None:
                 return
-            is_trying = self._busy or len(mesh.unreachable_addresses) < len(team.peers)
-            deadline = mesh.created_at + (MAX_CONTACT_WAIT if is_trying else MIN_CONTACT_WAIT)
+            is_trying = self._busy or len(self._mesh.unreachable_addresses) < len(team.peers)
+            deadline = self._mesh.created_at + (MAX_CONTACT_WAIT if is_trying else MIN_CONTACT_WAIT)
             if trio.current_time() >= min(deadline, math.inf if self._busy else answered_at + SECOND_ANSWER_WAIT):
                 return
             await trio.sleep(ROTATION_POLL_INTERVAL)
@@ -250,8 +241,7 @@ class DocumentSync:
 
     def _peers(self) -> dict[str, Links]:
         """Return the nodes to pass changes to, each with the best pool. A large team is connected by its links."""
-        if (mesh := self._mesh) is None or self._entrance is None:
-            return {}
+        mesh = self._mesh
         peers = dict.fromkeys(neighbors(mesh.links, mesh.lookups.other_directors), mesh.links)
         peers |= dict.fromkeys(self._entrance.linked() & self.document.current.members, self._entrance)
         for other in (*self._meshes(), mesh):
@@ -260,8 +250,7 @@ class DocumentSync:
 
     async def _settle(self) -> None:
         """As an administrator, write down the result of a merge for older nodes, and choose a secret for it."""
-        if (mesh := self._mesh) is None:
-            return
+        mesh = self._mesh
         secret = new_secret()
 
         def change(document: Document) -> Document:
@@ -275,13 +264,13 @@ class DocumentSync:
         await self.document.merge(change, [secret])
 
     async def _describe_self(self) -> None:
-        if (mesh := self._mesh) is None or mesh.node_id not in self.document.current.admitted:
+        if self._mesh.node_id not in self.document.current.admitted:
             return
 
         def change(document: Document) -> Document:
             latest = document.policies.latest
             policy = b"" if latest is None or self.document.policy_problem else latest.signed.id
-            name = mesh.context.names.own_name
+            name = self._mesh.context.names.own_name
             return self.editor(document).describe_self(name, installed_version(), policy, has_left=self._is_leaving)
 
         await self.document.merge(change)
@@ -306,7 +295,7 @@ class DocumentSync:
             self._changed.set()
 
     def _on_other_secret(self, address: Address) -> None:
-        if self._entrance is not None and address not in self._busy:
+        if address not in self._busy:
             self._busy.add(address)
             self._nursery.start_soon(self._knock, self._entrance, address)
 
@@ -349,14 +338,15 @@ class DocumentSync:
         if node in self.document.current.members:
             self.is_current = True
             self.refusals.pop(node, None)
-        if (mesh := self._mesh) is not None and links is not mesh.links and mesh.swarm.secret == self.document.secret:
-            self._nursery.start_soon(connect_member, mesh, node, head.addresses)
+        if links is not self._mesh.links and self._mesh.swarm.secret == self.document.secret:
+            self._nursery.start_soon(connect_member, self._mesh, node, head.addresses)
         return None
 
     def _may_void_entries_of(self, node: str) -> bool:
         """Return whether `node` may not know the team's state. An older node then drops what a merge should keep."""
         document, told = self.document.current, self._told.get(node)
-        return bool(document.rolls.heads) and node not in self._jobs and (told is None or told[0] != document.state)
+        is_job = node in self.document.jobs
+        return bool(document.rolls.heads) and not is_job and (told is None or told[0] != document.state)
 
     async def _fetch(
         self, links: Links, node: str, team: PrivateSwarm, *, is_reply: bool, wants_claim: bool = False
@@ -409,7 +399,7 @@ class DocumentSync:
         document, version, mesh = self.document.current, self._version, self._mesh
         is_entitled = links.node_id in document.admitted and request.secret != document.secret
         body = encode_entries(signed for signed in document.entries.values() if signed.id not in known)
-        head = EntriesFollow(self.document.secret if is_entitled else None, own_addresses(mesh) if mesh else ())
+        head = EntriesFollow(self.document.secret if is_entitled else None, own_addresses(mesh))
         await call.reply_stream(head, len(body))
         await call.send(body)
         await call.end()
@@ -431,7 +421,7 @@ class DocumentSync:
         if node not in self.document.current.members:
             with suppress(Refusal):
                 if (ticket := open_ticket(self.document.current, node, claim)).body.label:
-                    self._jobs[node] = ticket.body.id
+                    self.document.jobs[node] = ticket.body.id
                     await self.document.merge(lambda document: document.merged([ticket]))
 
     async def _authorize(self, own_id: str, node: str, request: GetEntries) -> None:

@@ -125,7 +125,7 @@ class Rotation:
         self._changed = trio.Event()
         self._started = trio.Event()
 
-    def attach(self, mesh: Mesh) -> None:
+    def serve(self, mesh: Mesh) -> None:
         """Let the members of a team's new mesh rotate its secret. Call this before the mesh runs."""
         self._team(mesh.swarm)
         if not mesh.team_id:
@@ -133,7 +133,7 @@ class Rotation:
                 mesh.links.on(message_class, partial(self._handle_secret, mesh))
             mesh.links.on(GetRoster, partial(self._handle_get_roster, mesh))
             mesh.links.on(Leaving, partial(self._handle_leaving, mesh))
-        mesh.links.on_seen = partial(self._on_seen, mesh)
+        mesh.links.on_seen.append(partial(self._on_seen, mesh))
         self._changed.set()
 
     async def start(self) -> None:
@@ -451,7 +451,7 @@ def _record(roster: Roster, mesh: Mesh, node: str, host: str | None) -> None:
     """Record that `node` is in `mesh`, with a link from the IP address `host` unless that is None."""
     if (left_at := roster.left.get(node)) is not None and (host is None or time.time() < left_at + LEAVE_DURATION):
         return
-    if not mesh.policy.is_member(node):
+    if not mesh.policy.access.is_member(node):
         return
     confirmed = [endpoint for endpoint in mesh.records.addresses(node) if endpoint.host == host]
     roster.seen(node, mesh.context.names.of(node), confirmed, now=time.time())

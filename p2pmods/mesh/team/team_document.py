@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
 
 from p2pmods.base.errors import MalformedData, UserError, problem_of
 from p2pmods.base.problems import Problem
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.machine_labels import node_label
 from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path, read_policy_copy
 from p2pmods.config.team_policy import strictest_text
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.store.index.audit import AuditLog
 
+MAX_JOBS: Final = 4096  # CI jobs whose claims are remembered
+
 log = structlog.get_logger()
 
 
@@ -36,12 +39,18 @@ class TeamDocument:
     """
 
     def __init__(
-        self, data: Path, team: PrivateSwarm, saved: SavedDocument | None, on_change: Callable[[], Awaitable[None]]
+        self,
+        data: Path,
+        team: PrivateSwarm,
+        saved: SavedDocument | None,
+        audit: AuditLog | None,
+        on_change: Callable[[], Awaitable[None]],
     ) -> None:
         self.name, self.team_id = team.name, team.team_id
         self.saved = saved
         self.current = Document(id_from_public_key(team.team_id))
-        self.audit: AuditLog | None = None
+        self.jobs: BoundedDict[str, bytes] = BoundedDict(MAX_JOBS)  # the ID of the CI ticket that each has claimed
+        self._audit = audit
         self._data = data
         self._on_change = on_change
         self._lock = trio.Lock()
@@ -132,14 +141,14 @@ class TeamDocument:
         self._is_written = True
 
     def _log_changes(self, old: Document, new: Document) -> None:
-        if self.audit is None:
+        if self._audit is None:
             return
         for change, node in _member_changes(old, new):
-            self.audit.team_changed(self.name, change, node, new.name(node) or old.name(node))
+            self._audit.team_changed(self.name, change, node, new.name(node) or old.name(node))
         known = {edit.name for edit in old.policies.applied}
         for edit in (edit for edit in new.policies.applied if edit.name not in known):
             policy = edit.signed.body
-            self.audit.team_changed(self.name, "policy", policy.author, policy.name, id=edit.signed.id.hex())
+            self._audit.team_changed(self.name, "policy", policy.author, policy.name, id=edit.signed.id.hex())
             log.info("the team's policy has changed", team=self.name, by=policy.author)
 
 

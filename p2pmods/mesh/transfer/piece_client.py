@@ -217,7 +217,7 @@ class _PieceTransfer:
         self._is_aborted = False
 
     async def download(self, sources: Sequence[str]) -> list[str]:
-        self._source.on_follower = self._follow_back
+        self._source.on_follower.append(self._follow_back)
         self._client.piece_sources.add(self._source)
         self._machine.add_sources(sources)
         try:
@@ -241,7 +241,7 @@ class _PieceTransfer:
             self._source.stop("download stopped")
             raise
         finally:
-            self._source.on_follower = None  # The source outlives this transfer, whose callbacks keep files open.
+            self._source.on_follower.clear()  # The source outlives this transfer, whose callbacks keep files open.
         return self._result
 
     async def join(

@@ -103,8 +103,7 @@ class PieceServer:
             return
         try:
             source.changed()
-            if source.on_follower is not None:
-                source.on_follower(call.peer)
+            source.on_follower.notify(call.peer)
             async with open_tasks() as nursery:
                 if offer.distribution is not None:
                     nursery.start_soon(self._follow_back, source, call.peer)

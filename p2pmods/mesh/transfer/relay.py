@@ -11,7 +11,7 @@ import secrets
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -47,20 +47,11 @@ class RelayJob:
     started: trio.Event = field(default_factory=trio.Event)
 
 
-class RelayDownload(Protocol):
-    """A callback that downloads a zip from one peer, verifies it and stores it, while sharing it under `job.token`.
-
-    It raises P2pmodsError on failure.
-    """
-
-    async def __call__(self, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None: ...
-
-
 class ZipRelay:
     """Both sides of relaying: it asks directors to relay files, and relays files for other nodes.
 
-    This node can relay only after `download` and `download_by_hash` have been set. `download_by_hash` downloads and
-    stores the file with a given `h1:` hash, if a neighbor has it.
+    `download` gets a zip from one peer, verifies it and stores it, while sharing it under the job's token.
+    `download_by_hash` stores the file with a given `h1:` hash, if a neighbor has it. Both raise P2pmodsError.
     """
 
     def __init__(
@@ -71,10 +62,12 @@ class ZipRelay:
         peer_files: FilesForPeers,
         sender: FileSender,
         limits: UploadLimits,
+        download: Callable[[FileKey, Provider | ActiveDownload, RelayJob], Awaitable[None]],
+        download_by_hash: Callable[[FileKey, str], Awaitable[None]],
     ) -> None:
         self._limits = limits
-        self.download: RelayDownload | None = None
-        self.download_by_hash: Callable[[FileKey, str], Awaitable[None]] | None = None
+        self.download = download
+        self.download_by_hash = download_by_hash
         # Each hash maps to one lock, so that a file that many peers request is downloaded once.
         self._hash_locks = [trio.Lock() for _ in range(self._limits.max_relayed)]
         self._links = links
@@ -125,7 +118,7 @@ class ZipRelay:
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
-        if self.download is None or not self._policy.may_look_up(key.module.path):
+        if not self._policy.may_look_up(key.module.path):
             await call.refuse(NOT_HELD, "not available")
         elif self._is_cached(key, request.sha256):
             await self._send(call, request, None)
@@ -140,7 +133,7 @@ class ZipRelay:
         with suppress(P2pmodsError), trio.move_on_after(self._limits.relay_timeout):
             key, h1 = request.key, h1_text(request.h1)
             may_ask = self._policy.may_ask(key.module.path) and not self._policy.is_public
-            if self.download_by_hash is not None and may_ask and self._policy.is_uploading_over(call.local_host):
+            if may_ask and self._policy.is_uploading_over(call.local_host):
                 async with self._hash_locks[request.h1[0] % self._limits.max_relayed]:
                     if not await trio.to_thread.run_sync(self._peer_files.has_by_hash, key, h1):
                         await self.download_by_hash(key, h1)
@@ -201,7 +194,6 @@ class ZipRelay:
             job.started.set()
 
     async def _fetch(self, key: FileKey, request: FetchFor, job: RelayJob) -> None:
-        assert self.download is not None
         source: Provider | ActiveDownload
         if request.sha256 is not None:
             source = Provider(request.node, request.sha256, 0, 0)

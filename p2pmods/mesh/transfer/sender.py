@@ -151,6 +151,7 @@ class FileSender:
         incoming_files: IncomingFiles,
         peer_files: FilesForPeers,
         policy: SharingPolicy,
+        is_over_vpn: Callable[[str], bool],
         rate_limiter: UploadRateLimiter,
         on_uploaded: Callable[[str, FileKey, int, int], None],
         limits: UploadLimits,
@@ -159,6 +160,7 @@ class FileSender:
         self.incoming_files = incoming_files
         self.peer_files = peer_files
         self.policy = policy
+        self._is_over_vpn = is_over_vpn
         self.rate_limiter = rate_limiter
         self.vpn_rate_limiter = UploadRateLimiter(None)
         self.on_uploaded = on_uploaded
@@ -181,7 +183,7 @@ class FileSender:
 
     def is_throttled(self, peer: str) -> bool:
         """Return whether uploads to `peer` have the rate for VPNs."""
-        return self.vpn_rate_limiter.rate is not None and self.policy.is_over_vpn(peer)
+        return self.vpn_rate_limiter.rate is not None and self._is_over_vpn(peer)
 
     def rate_limiter_for(self, peer: str) -> UploadRateLimiter:
         return self.vpn_rate_limiter if self.is_throttled(peer) else self.rate_limiter

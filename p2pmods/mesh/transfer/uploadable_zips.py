@@ -15,6 +15,7 @@ import trio
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
@@ -57,7 +58,7 @@ class PieceSource:
         self.pieces = offer.pieces
         self.last_used = trio.current_time()
         self.is_arriving = True  # whether the object is still arriving
-        self.on_follower: Callable[[str], None] | None = None
+        self.on_follower: Listeners[[str]] = Listeners()
         self._read_at: Callable[[int, int], bytes] | None = read_at
         self._gate = gate
         self._descriptor: int | None = None

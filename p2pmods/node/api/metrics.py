@@ -17,6 +17,7 @@ from p2pmods.node.control.health import ONLINE_STATES
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from p2pmods.base.httpd.certificate import ServerCertificate
     from p2pmods.base.httpd.server import Server
     from p2pmods.base.reports.build_cache import BuildCacheTraffic
     from p2pmods.base.reports.mesh import MeshReport
@@ -72,6 +73,7 @@ class Metrics:
     unstored: Callable[[], int]
     bucket: Callable[[], BucketReport | None]
     access_log: AccessLog | None
+    certificate: ServerCertificate | None
 
     def __post_init__(self) -> None:
         # A counter must not decrease when the node leaves a swarm or a team rotates its secret, so the counts of the
@@ -201,11 +203,11 @@ class Metrics:
             disk = disk_usage(self.commands.store.data)
             yield GaugeMetricFamily("p2pmods_disk_free_bytes", "Free space on the data directory's disk", disk.free)
             yield GaugeMetricFamily("p2pmods_disk_size_bytes", "Size of the data directory's disk", disk.total)
-        if (https := self.commands.https_report()) is not None:
+        if self.certificate is not None:
             yield GaugeMetricFamily(
                 "p2pmods_tls_certificate_expiry_timestamp_seconds",
                 "Unix time at which the HTTPS certificate expires",
-                https["expires"],
+                self.certificate.expires_at(),
             )
         if self.access_log is not None:
             yield CounterMetricFamily(

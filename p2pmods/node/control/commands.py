@@ -48,7 +48,8 @@ if TYPE_CHECKING:
 class SwarmControl(Protocol):
     """The operations on a node's swarms that commands need. `p2pmods.node.swarms` implements them."""
 
-    problem: str | None  # why the node is in none of its saved swarms, if that is so
+    @property
+    def problem(self) -> str | None: ...  # why the node is in none of its saved swarms, if that is so
 
     def report(self) -> list[SwarmReport]:
         """Return `swarms` of `status --json`."""
@@ -113,7 +114,8 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
     # The cooldown looks the version up in the checksum database.
     cooldown = None if node.commands.is_withheld(module.path) else await node.commands.cooldown_report(module)
     reports = node.commands.projects
-    projects, team = await trio.to_thread.run_sync(lambda: (reports.projects.using(module), reports.team_use(module)))
+    projects = await trio.to_thread.run_sync(reports.projects.using, module)
+    team = None if reports.team is None else await trio.to_thread.run_sync(reports.team.team_use, module)
     build = partial(why_report, node.commands.store, module, cooldown, is_needed=team is not None)
     report = await trio.to_thread.run_sync(build)
     if report is None:

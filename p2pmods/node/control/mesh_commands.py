@@ -37,11 +37,17 @@ class MeshCommands:
     `meshes` returns the mesh of each swarm. If there is none, `problem` says why.
     """
 
-    def __init__(self, meshes: Callable[[], list[Mesh]], network: NetworkPolicy, problem: Problem | None) -> None:
+    def __init__(
+        self,
+        meshes: Callable[[], list[Mesh]],
+        network: NetworkPolicy,
+        problem: Problem | None,
+        seed_queue: Callable[[], SeedQueue | None],
+    ) -> None:
         self._meshes = meshes
         self.problem = problem
         self._network = network
-        self.seed_queue: SeedQueue | None = None  # set if the node is a seed
+        self.seed_queue = seed_queue  # returns None unless the node is a seed
 
     def _first(self) -> Mesh | None:
         return next(iter(self._meshes()), None)
@@ -95,9 +101,9 @@ class MeshCommands:
         return len(self.team_or_lan_peers(nodes))
 
     def _seed(self) -> SeedReport | None:
-        if self.seed_queue is None:
+        if (queue := self.seed_queue()) is None:
             return None
-        statistics = self.seed_queue.statistics()
+        statistics = queue.statistics()
         return {"copied": statistics.copied, "waiting": statistics.waiting, "problem": statistics.problem}
 
     async def offered(self) -> OfferedReport:

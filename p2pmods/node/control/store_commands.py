@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.modules import CooldownReport, DamagedFile
     from p2pmods.base.reports.projects import ProjectsSummary
-    from p2pmods.base.reports.status import HttpsReport, StatusReport
+    from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.projects.reports import ProjectReports
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
@@ -73,7 +73,6 @@ class StoreCommands:
         self.bucket_url = bucket_url
         self.cooldown_report = cooldown_report
         self.is_withheld = is_withheld
-        self.https_report: Callable[[], HttpsReport | None] = lambda: None  # a cycle: set once the servers are built
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
 

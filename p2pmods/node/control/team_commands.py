@@ -67,7 +67,8 @@ def _preview(
 ) -> dict[str, list[DeniedNeeds]]:
     """Return the versions in the team's projects that `policy` would deny, or no longer share. Blocks."""
     rules = Rules(policy.deny, policy.allow)
-    needs: dict[str, list[Need]] = {node: list(own) for node, own in dict(projects.announced(admin.name)).items()}
+    announced = {} if projects.team is None else projects.team.announced(admin.name)
+    needs: dict[str, list[Need]] = {node: list(own) for node, own in announced.items()}
     needs[admin.node_id] = [need for project in projects.projects.all() for need in project.build]
 
     @cache

@@ -119,7 +119,7 @@ class UpstreamBlockCheck:
                 await self._wait(key.module)
             if (mark := self._store.refusal(key)) is not None:
                 if result.provider and mark.state in UPSTREAM_STATES:
-                    self._withdrawals.report(key.module, {result.provider})
+                    self._withdrawals.on_withdrawn.notify(key.module, {result.provider})
                 raise VersionRefused(mark)
 
     async def retry_refused(self, module: ModuleVersion) -> None:

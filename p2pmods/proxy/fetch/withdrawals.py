@@ -12,6 +12,7 @@ import structlog
 import trio
 
 from p2pmods.base.errors import Refused, StoreError
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.policy.marks import UPSTREAM_STATES, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
@@ -40,9 +41,9 @@ def refused_failure(name: str, mark: Mark, subject: str = "") -> FetchFailed:
 
 
 class Withdrawals:
-    """Marks refused versions in the store, raises their alarms, and calls `report` to notify peers.
+    """Marks refused versions in the store and raises their alarms.
 
-    `report` receives the version and the IDs of the peers that sent its files. `projects_using` returns the
+    `on_withdrawn` receives the version and the IDs of the peers that sent its files. `projects_using` returns the
     directories of the projects that use a version.
     """
 
@@ -58,7 +59,7 @@ class Withdrawals:
         self._alarms = alarms
         self._projects_using = projects_using
         self._lock = trio.Lock()
-        self.report: Callable[[ModuleVersion, set[str]], None] = lambda _module, _senders: None
+        self.on_withdrawn: Listeners[[ModuleVersion, set[str]]] = Listeners()
 
     def is_known(self, module: ModuleVersion) -> bool:
         """Return whether a cached file or a project's go.sum shows that the version exists. Raises StoreError."""
@@ -75,7 +76,9 @@ class Withdrawals:
         async with self._lock:
             if all(mark.state is not state for mark in self._store.marks(key.module)):
                 reason = f"{refusal.source}: {refusal.reason}"
-                self.report(key.module, await trio.to_thread.run_sync(self._withdraw, key.module, state, reason))
+                self.on_withdrawn.notify(
+                    key.module, await trio.to_thread.run_sync(self._withdraw, key.module, state, reason)
+                )
 
     async def reinstate(self, marks: Iterable[Mark], *, is_served: bool) -> None:
         """Lift `marks`, because the upstream no longer refuses the zip. Lift malware marks only if `is_served`."""

@@ -37,6 +37,7 @@ from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import MalformedData, Refused
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -46,7 +47,7 @@ from p2pmods.store.trust.file_verification import ExpectedHash
 from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from typing import IO
 
     from p2pmods.base.concurrency.supervision import Tasks
@@ -54,8 +55,10 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.transfer.messages import ManifestReply
     from p2pmods.proxy.alarms.raising import Alarms
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.commit import Content
     from p2pmods.store.files.manifests import ManifestFiles
+    from p2pmods.store.store import Store
     from p2pmods.store.trust.file_verification import CheckedFile
     from p2pmods.store.trust.manifest import Manifest, SignedManifest, Signers
 
@@ -68,26 +71,27 @@ log = structlog.get_logger()
 
 
 class ManifestVerifier:
-    """Decides which hashes of a private module to trust, from stored manifests and those of teammates.
-
-    The owner assigns two callbacks. `local_hash` returns the hash and the source of a file that is already in the
-    store or in Go's module cache. `sign` signs a version that this node downloaded from its origin.
-    """
+    """Decides which hashes of a private module to trust, from stored manifests and those of teammates."""
 
     def __init__(
-        self, files: ManifestFiles, copies: ManifestFiles, signers: Signers, alarms: Alarms, nursery: Tasks
+        self,
+        store: Store,
+        get_uncommitted: Callable[[FileKey], FetchResult | None],
+        signers: Signers,
+        alarms: Alarms,
+        nursery: Tasks,
     ) -> None:
-        self.local_hash: Callable[[FileKey], tuple[str, str] | None] = lambda _: None
-        self.sign: Callable[[ModuleVersion], Awaitable[SignedManifest | None]]
-        self._files = files
-        self._copies = copies
+        self.on_origin_download: Listeners[[ModuleVersion]] = Listeners()  # This node can sign such a version.
+        self._cache = store
+        self._get_uncommitted = get_uncommitted
+        self._files = store.manifests
+        self._copies = store.copied_manifests
         self._signers = signers
         self._alarms = alarms
         self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_MAX_CACHED_REPLIES)
         # The manifests behind each expected hash, until its file has arrived.
         self._replies: BoundedDict[FileKey, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
         self._singleflight: Singleflight[tuple[SignedManifest, ...]] = Singleflight(nursery, ())
-        self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
 
     async def expected_hash(
         self, mesh: Mesh, key: FileKey, *, is_requested: bool = True, with_copies: bool = False
@@ -159,9 +163,13 @@ class ManifestVerifier:
         if await self._is_consistent(kept, accepted):
             await self._store(kept)
 
-    def start_signing(self, module: ModuleVersion) -> None:
-        """Start signing a manifest for a version that was downloaded from its origin, without waiting for it."""
-        self._signing.start(module, partial(self.sign, module))
+    def local_hash(self, key: FileKey) -> tuple[str, str] | None:
+        """Return the hash and the source of a file that is already on this machine, or None."""
+        pending = self._get_uncommitted(key)
+        if pending is not None and pending.h1 is not None:
+            return pending.h1, pending.source.value
+        servable = (stored for stored in self._cache.indexed_copies(key) if self._cache.is_still_trusted(stored))
+        return next(((stored.h1, stored.source.id) for stored in servable if stored.h1 is not None), None)
 
     def has(self, module: ModuleVersion) -> bool:
         """Return whether a manifest may be stored for `module`."""
@@ -337,7 +345,7 @@ class ManifestVerifier:
         def on_reply(node: str, reply: ManifestReply) -> bool:
             """Record one reply, and return whether enough trusted nodes have signed to stop waiting."""
             try:
-                signed = open_manifest(reply.manifest, module).signed_by(mesh.policy.may_sign)
+                signed = open_manifest(reply.manifest, module).signed_by(mesh.policy.access.may_sign)
             except MalformedData as error:
                 log.info("rejected a manifest from a peer", peer=node, reason=str(error))
                 mesh.bans.ban(node)

@@ -88,12 +88,13 @@ class WriteBehind:
         on_committed: Callable[[VerifiedFile], None],
         *,
         limits: CommitLimits,
+        flush_deferred: Callable[[], Awaitable[None]],
         on_shortage: Callable[[], None] = lambda: None,
         deferred_writes: DeferredWrites | None = None,
     ) -> None:
         self.deferred_writes = deferred_writes or DeferredWrites(nursery)
         self.unstored = 0
-        self.flush_deferred: Callable[[], Awaitable[None]] | None = None  # queues files that are held back elsewhere
+        self._flush_deferred = flush_deferred  # queues files that are held back elsewhere
         self._on_shortage = on_shortage
         self._had_shortage = self._is_collection_due = False
         self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
@@ -176,8 +177,7 @@ class WriteBehind:
 
     async def wait_committed(self, paths: Container[str] | None = None) -> None:
         """Like `wait_empty`, but only for the files of the modules `paths`, or of all modules."""
-        if self.flush_deferred is not None:
-            await self.flush_deferred()
+        await self._flush_deferred()
         awaited = [key for key in self._pending if paths is None or key.module.path in paths]
         self._urgent |= self._queue.keys() & {key.module.path for key in awaited}
         self._wakeup.unpark_all()

@@ -79,9 +79,8 @@ class DiskLimiter:
     - `locate` returns those of the given zips that peers have.
     - `wait_idle` returns when no burst of fetches is in progress.
     - `clock` returns Unix time in seconds.
-
-    On a node that writes to a bucket, the owner sets `bucket_zips` to `BucketQueue.zips`. It also sets
-    `demand`, which blocks and returns who needs each file, by name.
+    - `demand` blocks and returns who needs each file, by name.
+    - `bucket_zips` is `BucketQueue.zips` on a node that writes to a bucket.
     """
 
     def __init__(
@@ -93,6 +92,8 @@ class DiskLimiter:
         locate: Callable[[Iterable[FileKey]], Awaitable[Collection[FileKey]]],
         wait_idle: Callable[[], Awaitable[None]],
         clock: Callable[[], float],
+        demand: Callable[[], Mapping[str, Demand]],
+        bucket_zips: Callable[[], Mapping[tuple[str, str], bool]] | None,
         limits: MaintenanceLimits,
         module_cache: ModuleCache | None = None,
     ) -> None:
@@ -107,8 +108,8 @@ class DiskLimiter:
         self._clock = clock
         self.is_stuck = False  # Whether the last check left the store above the high-water mark.
         self._peer_only_zips: dict[FileKey, StoredZip] = {}
-        self.bucket_zips: Callable[[], Mapping[tuple[str, str], bool]] | None = None
-        self.demand: Callable[[], Mapping[str, Demand]] = dict
+        self._bucket_zips = bucket_zips
+        self._demand = demand
 
     def full_reason(self, extra_bytes: int = 0) -> str | None:
         """Return why the store has no room for `extra_bytes` that no local client requested, or None if it has."""
@@ -170,7 +171,7 @@ class DiskLimiter:
                     continue
                 retry.succeeded()
                 is_stuck = self.is_stuck or self._store.low_space_message() is not None
-                is_stuck &= self.bucket_zips is None  # Uploads soon make more zips evictable.
+                is_stuck &= self._bucket_zips is None  # Uploads soon make more zips evictable.
                 await self._wait(self._limits.stuck_check_interval if is_stuck else self._limits.check_interval)
         finally:
             # After a restart, these would count as the user's own zips.
@@ -189,7 +190,7 @@ class DiskLimiter:
         """Check the size once and evict any excess. Raises StoreError if the index cannot be used."""
         if self._module_cache is not None and self._store.low_space_message() is not None:
             await trio.to_thread.run_sync(self._evict_duplicates, self._module_cache)
-        if self.bucket_zips is not None:
+        if self._bucket_zips is not None:
             await trio.to_thread.run_sync(self._free_disk_space)
         limit = self._limit()
         used_bytes = await self._used_bytes(limit)
@@ -228,7 +229,7 @@ class DiskLimiter:
         except OSError:
             return
         if (missing := min(disk.total // 8, self._limits.free_bytes_with_bucket) - disk.free) > 0:
-            uploaded, _, _ = self._unneeded(evictable_zips(self._store), self.demand())
+            uploaded, _, _ = self._unneeded(evictable_zips(self._store), self._demand())
             if freed := self._evict(select_by_size(uploaded, missing), "low disk space, and the bucket has a copy"):
                 log.info("low disk space; evicted zips that are in the bucket", files=len(freed), bytes=sum(freed))
 
@@ -265,7 +266,7 @@ class DiskLimiter:
                 )
 
     async def _choose(self, used_bytes: int, limit: int) -> list[StoredZip]:
-        zips, demand = await trio.to_thread.run_sync(lambda: (evictable_zips(self._store), self.demand()))
+        zips, demand = await trio.to_thread.run_sync(lambda: (evictable_zips(self._store), self._demand()))
         uploaded, ordered, queued = await trio.to_thread.run_sync(self._unneeded, zips, demand)
         size = bytes_to_evict(used_bytes, limit)
         if self._is_offline():
@@ -297,7 +298,7 @@ class DiskLimiter:
         The first list has those that are in the bucket, and the last has those that are queued for it.
         """
         zips = [entry for entry in zips if entry.key not in self._peer_only_zips and str(entry.key) not in demand]
-        is_uploaded = {} if self.bucket_zips is None else self.bucket_zips()
+        is_uploaded = {} if self._bucket_zips is None else self._bucket_zips()
         groups: dict[bool | None, list[StoredZip]] = {True: [], None: [], False: []}
         for entry in zips:
             state = is_uploaded.get((entry.key.module.path, entry.key.module.version))

@@ -89,7 +89,7 @@ class BucketWriter:
         self._removed: set[Mark] = set()  # the malware that is known not to be in the bucket
         self._removal_problem: str | None = None  # separate, because it must not hold up the uploads
         self.has_file = files.has
-        bucket.on_damaged = self._on_damaged
+        bucket.on_damaged.append(self._on_damaged)
 
     def report(self) -> BucketUploadsReport:
         return {

@@ -8,10 +8,12 @@ from __future__ import annotations
 import io
 import os
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.store.module_cache import ModuleCache
@@ -50,13 +53,15 @@ class ManifestSigner:
         fetcher: Fetcher,
         manifests: ManifestVerifier,
         key: Callable[[], Ed25519PrivateKey],
+        nursery: Tasks,
     ) -> None:
         self._store = store
         self._module_cache = module_cache
         self._fetcher = fetcher
         self._manifests = manifests
         self._key = key
-        manifests.local_hash, manifests.sign = self._local_hash, self._sign
+        self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
+        manifests.on_origin_download.append(self._start_signing)
         self.handle_conflict = ConflictReports(fetcher.local_files, manifests).on_report
 
     async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
@@ -72,6 +77,9 @@ class ManifestSigner:
         """Sign and return a manifest if this node got the version from its origin, or else return the stored one."""
         return await self._sign(module) or self._manifests.read(module)
 
+    def _start_signing(self, module: ModuleVersion) -> None:
+        self._signing.start(module, partial(self._sign, module))
+
     async def _sign(self, module: ModuleVersion) -> SignedManifest | None:
         manifest = await self._origin_manifest(module)
         # The version may have been blocked while it was downloading.
@@ -84,7 +92,7 @@ class ManifestSigner:
         if mod_h1 is None and zip_h1 is not None:
             # The `.mod` may have come from a teammate that had no zip. The origin's zip then has to confirm it.
             mod_h1 = await self._mod_h1_from_zip(module)
-            local = self._local_hash(FileKey(module, FileKind.MOD))
+            local = self._manifests.local_hash(FileKey(module, FileKind.MOD))
             if local is not None and local[0] != mod_h1:
                 return None
         return None if mod_h1 is None else Manifest(module, mod_h1, zip_h1)
@@ -95,14 +103,6 @@ class ManifestSigner:
             file = os.fdopen(result.open(), "rb") if result.open is not None else io.BytesIO(result.body or b"")
             return await trio.to_thread.run_sync(mod_h1_from_zip, module, file)
         return None
-
-    def _local_hash(self, key: FileKey) -> tuple[str, str] | None:
-        """Return the hash and the source of a file that is already on this machine, or None."""
-        pending = self._fetcher.get_uncommitted(key)
-        if pending is not None and pending.h1 is not None:
-            return pending.h1, pending.source.value
-        servable = (stored for stored in self._store.indexed_copies(key) if self._store.is_still_trusted(stored))
-        return next(((stored.h1, stored.source.id) for stored in servable if stored.h1 is not None), None)
 
     async def _origin_hash(self, key: FileKey) -> str | None:
         """Return the hash of a cached file that came from its origin, or None if this node has no such copy."""

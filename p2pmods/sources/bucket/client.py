@@ -20,6 +20,7 @@ import trio
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.errors import NotFound, Refused, SourceError, Unavailable, UserError, printable
 from p2pmods.base.system.onefile import standalone_binary
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.sources.bucket.layout import alias_key
 from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.sources.bucket.tls_relay import TlsRelay
@@ -113,7 +114,7 @@ class Bucket:
         self.url = url
         self.limits = limits
         # Called with the key of an object that failed verification, so that a writer can replace it.
-        self.on_damaged: Callable[[str], None] = lambda _: None
+        self.on_damaged: Listeners[[str]] = Listeners()
         self._from_url: Callable[..., ObjectStore] = from_url
         self._may_create = may_create
         self._endpoint = _endpoint(url)

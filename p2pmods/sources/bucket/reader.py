@@ -105,7 +105,7 @@ class BucketReader:
     def reject(self, key: str, reason: str) -> None:
         """Log that an object has failed verification, and ask the writer, if any, to replace it."""
         self._rejection_log.failed(reason, bucket=self._bucket.url, key=key)
-        self._bucket.on_damaged(key)
+        self._bucket.on_damaged.notify(key)
 
     @contextmanager
     def verifying(self, key: str) -> Iterator[Source]:

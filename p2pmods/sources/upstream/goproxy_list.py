@@ -299,18 +299,6 @@ class Upstream:
         """The estimated seconds of a round trip to the upstream."""
         return self._client.round_trip
 
-    def on_suspicion(self, callback: Callable[[], None]) -> None:
-        """Set the function to call when the outage of a proxy or a Git host seems to begin."""
-        self.reachability.on_suspicion = callback
-
-    def on_offline(self, callback: Callable[[], None]) -> None:
-        """Set the function to call when no upstream host responds anymore."""
-        self.reachability.on_offline = callback
-
-    def on_online(self, callback: Callable[[], None]) -> None:
-        """Set the function to call when an upstream host responds again after the node was offline."""
-        self.reachability.on_online = callback
-
     def network_changed(self) -> None:
         """Reset the connections and circuit breakers; see `ProxyClient.network_changed`."""
         self._client.network_changed()

@@ -12,8 +12,9 @@ from p2pmods.store.types import Alarm, RefusedFile
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
+    from p2pmods.config.policy.rules import Rules
     from p2pmods.store.limits import StoreLimits
 
 _REFUSALS: Final = "SELECT path, version, kind, source_kind, source_id, at, reason FROM refusals"
@@ -28,8 +29,8 @@ def put_mark(connection: sqlite3.Connection, mark: Mark) -> None:
 class SavedMarks(Marks):
     """Marks that are saved in the index. The constructor reads them, and raises StoreError if that fails."""
 
-    def __init__(self, database: Database) -> None:
-        super().__init__(database.query(_read_marks))
+    def __init__(self, database: Database, rules: Callable[[], Rules]) -> None:
+        super().__init__(database.query(_read_marks), rules)
         self._database = database
 
     def add(self, mark: Mark) -> None:

@@ -60,8 +60,7 @@ async def test_a_request_whose_handler_keeps_downloading_is_finished(mock_clock:
             downloaded += 1
         return await hello(request)
 
-    async with serving(slow, LIMITS) as world, world.client() as client:
-        world.server.downloaded = lambda: downloaded
+    async with serving(slow, LIMITS, downloaded=lambda: downloaded) as world, world.client() as client:
         await client.send(GET)
         await started.wait()
         world.stop()

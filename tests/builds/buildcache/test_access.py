@@ -59,7 +59,7 @@ async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(team, 
     for module in (LOW, HIGH):
         await ann.client.http.get(f"/sumdb/{team.cluster.world.log.name}/lookup/{module}")
     store, rules = ann.client.node.store, Rules(parse_rules([LOW.path]))
-    store.set_rules(lambda: rules)
+    store.policy.rules = lambda: rules
     assert await obtainable(bob, ann) == {"unicode/utf8"}
     rules = Rules()
     assert await obtainable(bob, ann) == SHARED
@@ -73,7 +73,7 @@ async def test_packages_of_a_refused_module_are_evicted_and_not_downloaded_again
     assert (await bob.get_build())["taken"] == 3
     if is_denied:
         rules = Rules(allow=parse_rules([HIGH.path]))
-        bob.client.node.store.set_rules(lambda: rules)
+        bob.client.node.store.policy.rules = lambda: rules
     else:
         withdraw(bob, LOW)
     await bob.get_build()

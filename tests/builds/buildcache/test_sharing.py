@@ -86,7 +86,7 @@ async def test_public_swarm_is_neither_asked_nor_answered(team, ann):
     mesh.policy.is_public = True
     assert (await bob.get_build())["taken"] == 0
     [serve] = [
-        service for service in bob.client.node.swarms._parts.services if service.__qualname__ == "BuildCache.serve"
+        service for service in bob.client.node.swarms._parts().services if service.__qualname__ == "BuildCache.serve"
     ]
     serve(mesh)  # In a team, registering the handlers a second time would raise.
 

@@ -28,13 +28,13 @@ LIMITS = ProjectLimits()
 class Laptop:
     def __init__(self, data):
         self.data = data
+        self.has_consent = True
         self.now = 20_000.0 * DAY
         self.restart()
 
     def restart(self):
         self.projects = Projects(self.data, lambda: self.now, LIMITS)
-        self.used = UsedFiles(self.data, self.projects, None, lambda: self.now, LIMITS)
-        self.used.is_wanted = lambda: True
+        self.used = UsedFiles(self.data, self.projects, None, lambda: self.now, LIMITS, lambda: self.has_consent)
 
     def path(self, name):
         (self.data / name).mkdir(parents=True, exist_ok=True)
@@ -89,9 +89,9 @@ async def test_repeated_command_writes_nothing_and_no_password_is_saved(tmp_path
 
 async def test_nothing_is_recorded_without_consent(tmp_path):
     laptop = Laptop(tmp_path)
-    laptop.used.is_wanted = lambda: False
+    laptop.has_consent = False
     await laptop.serve(1, "shop")
-    laptop.used.is_wanted = lambda: True
+    laptop.has_consent = True
     assert (laptop.announced(), list(tmp_path.glob("*.json"))) == (set(), [])
 
 

@@ -57,11 +57,9 @@ class Laptop:
         self.restart()
 
     def restart(self):
-        self.projects = Projects(self.home, time.time, QUICK)
-        self.projects.is_followed = True
+        self.projects = Projects(self.home, time.time, QUICK, is_followed=True)
         self.follower = follower.Follower(self.projects, self.environ, QUICK)
-        self.used = UsedFiles(self.home, self.projects, None, time.time, QUICK)
-        self.used.is_wanted = lambda: True
+        self.used = UsedFiles(self.home, self.projects, None, time.time, QUICK, is_wanted=lambda: True)
 
     def write(self, directory, path="tools", stem="go"):
         """Write a module that needs the version `count`."""

@@ -169,7 +169,7 @@ async def test_projects_come_first_and_used_files_fill_the_rest_in_part(world, c
     bob = await start(cluster, "bob", ann, disk_limit=DiskLimit(7 * size + size // 2, None))
     await wait_copies(ann, 2)
     await wait_until(lambda: sum(has(bob, tool) for tool in tools) == 2)
-    replicator = bob.node.commands.projects.team_use.__self__
+    replicator = bob.node.commands.projects.team
     await wait_until(lambda: not replicator.plan.jobs)
     assert (sum(has(bob, tool) for tool in tools), replicator.plan.skipped) == (2, 0)
 

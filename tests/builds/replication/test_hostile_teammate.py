@@ -49,7 +49,7 @@ async def test_versions_that_nobody_has_cause_no_request_to_the_upstream(world, 
     await announce(eve, invented, [Need(f"{GADGET}.zip", size=1000), Need(f"{GADGET}.mod", size=100)])
     bob = await start(cluster, "bob", eve)
     await wait_kept(bob, WIDGET)
-    await wait_until(lambda: len(bob.node.commands.projects.team_use.__self__._attempts) >= 2)
+    await wait_until(lambda: len(bob.node.commands.projects.team._attempts) >= 2)
     assert (world.request_count("invented"), world.request_count("gadget")) == (0, 0)
 
 
@@ -62,7 +62,7 @@ async def test_paths_that_the_team_does_not_share_are_not_copied(world, cluster,
     await announce(eve, needs, [Need(f"{hidden}.zip", size=1000), Need(f"{LIB}.zip", size=1000)])
     bob = await start(cluster, "bob", eve, no_sumdb="corp.example,other.example")
     await wait_kept(bob, WIDGET)
-    plan = bob.node.commands.projects.team_use.__self__.plan
+    plan = bob.node.commands.projects.team.plan
     assert (plan.private, set(plan.demand)) == ({}, {f"{WIDGET}.zip"})
 
 
@@ -73,7 +73,7 @@ async def test_file_that_is_larger_than_announced_is_not_kept(world, cluster, ev
     await eve.wait_proven()
     await announce(eve, [Need(f"{module}.zip", zip_h1(LIB, world.zips[LIB]) if module is LIB else "", 1000)])
     bob = await start(cluster, "bob", eve)
-    attempts = lambda: bob.node.commands.projects.team_use.__self__._attempts.values()  # noqa: E731
+    attempts = lambda: bob.node.commands.projects.team._attempts.values()  # noqa: E731
     await wait_kept(bob, WIDGET)
     await wait_until(lambda: any(tried.count > 2 for tried in attempts()))
     assert (has(bob, module), bob.node.store.pinned.files_for(module)) == (False, [])

@@ -176,12 +176,12 @@ async def test_downloads_wait_for_a_build(world, cluster, monkeypatch):
     world.publish()
     checks = []
 
-    def is_compiling(_watcher):
+    def is_compiling(_foreground):
         checks.append(world.request_count("widget"))
         return not finished.is_set()
 
     finished = trio.Event()
-    monkeypatch.setattr("p2pmods.builds.sessions.build_watcher.BuildWatcher.is_compiling", property(is_compiling))
+    monkeypatch.setattr("p2pmods.base.concurrency.foreground.Foreground.is_compiling", property(is_compiling))
     node = await cluster.start("ann", replicate="own")
     await add_project(world, node, WIDGET)
     checks.clear()

@@ -152,7 +152,7 @@ async def test_lookups_see_copies_and_pin_nothing(world, cluster):
     assert not store.manifests.has(NEWER_LIB)
     assert not store.pinned.modules()
 
-    store.set_trusted_signers(replace(ANY_SIGNER, allowed=frozenset({bob.node_id})))
+    store._core.signers = lambda: replace(ANY_SIGNER, allowed=frozenset({bob.node_id}))
     assert (await bob.get(f"/{token}/{LIB.path}/@v/list")).status_code == 503
 
 

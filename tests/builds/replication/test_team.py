@@ -51,7 +51,7 @@ async def wait_private_copy(node):
 
 def catalogs_of(node):
     """Return the node's catalogs of the team, or None until its background task has loaded them."""
-    team = node.node.commands.projects.team_use.__self__._exchange.teams.get(TEAM.name)
+    team = node.node.commands.projects.team._exchange.teams.get(TEAM.name)
     return team and team.catalogs
 
 

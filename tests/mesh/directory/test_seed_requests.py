@@ -14,7 +14,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory import seed_requests
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.mesh.directory.seed_requests import REQUEST_TIMEOUT, RETRY_DELAY, SEEDS_PER_FILE, SeedRequests
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_REPLICATE_FILES, AdvertAck, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
@@ -59,7 +59,7 @@ class ReplicationHarness:
         self.rendezvous = Rendezvous([ANN, BOB, EVE, DAN, FAY])
         self.links: Any = FakeLinks(ANN, self._respond, hosts=self.hosts)
         own_record: Any = self.own_record
-        policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=self.is_public)
+        policy = SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=self.is_public)
         self.replication = SeedRequests(
             SWARM, self.links, own_record, self.rendezvous, lambda host: host == LAN, policy, self.limits
         )

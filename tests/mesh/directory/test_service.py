@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.service import REFUSED, DirectoryClient, DirectoryServer
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
@@ -72,7 +72,7 @@ class DirectoryHarness:
         self.links = FakeLinks(ANN)
         self.links.link(BOB, EVE)
         self.stops: list[tuple[str, Stop]] = []
-        self.policy = SharingPolicy("sum.example.org", FixedPrivacy(), is_public=False)
+        self.policy = SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=False)
         rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1), limits=DirectoryLimits())
         self.table, self.rendezvous = holdings.table, rendezvous
         home = LeaseHome(

@@ -78,7 +78,7 @@ async def test_ask_returns_the_response_or_raises_the_refusal(tmp_path):
 @pytest.mark.parametrize("is_congested", [False, True])
 async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, is_congested):
     async with open_link_pools(tmp_path) as pools:
-        ann, bob, introduced = await pools.start(), await pools.start(), trio.Event()
+        introduced = trio.Event()
 
         async def check_slowly(_endpoint):
             with trio.move_on_after(2 * HEAD_START if is_congested else 20):
@@ -88,7 +88,7 @@ async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, 
         async def introduce(_node):
             introduced.set()
 
-        ann.may_dial, ann.introduce = check_slowly, introduce
+        ann, bob = await pools.start(may_dial=check_slowly, introduce=introduce), await pools.start()
         ann.adaptive_timeout.record_response(
             sent_at=trio.current_time() - MAX_LATENCY * is_congested, now=trio.current_time()
         )

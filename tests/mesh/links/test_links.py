@@ -74,7 +74,6 @@ async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
 
 async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
-        ann, bob = await pools.start(), await pools.start()
         first, has_left, dials = trio.CancelScope(), trio.Event(), []
 
         async def hold_dial(endpoint: Endpoint) -> bool:
@@ -87,7 +86,7 @@ async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> N
                 await ask(ann, bob)
             has_left.set()
 
-        ann.may_dial = hold_dial
+        ann, bob = await pools.start(may_dial=hold_dial), await pools.start()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leave)
             await wait_all_tasks_blocked()

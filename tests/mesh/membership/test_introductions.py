@@ -48,28 +48,24 @@ def signed_record(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
 # With real links
 
 
-def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *endpoints: Endpoint) -> Introductions:
-    raw = signed_record(key, *endpoints)
+async def start_one(pools: LinkPools, key: Ed25519PrivateKey, *, is_reachable=True, is_known=True) -> Links:
+    links = await pools.start(key=key, is_known=is_known, introduce=lambda node: introductions.ask(node))
+    raw = signed_record(key, endpoint_of(links) if is_reachable else Endpoint("127.0.0.1", 1))
     introductions = Introductions(
         links,
         PeerBans("", links.linked),
-        directors=lambda: frozenset(directors),
+        directors=lambda: frozenset({DAN}),
         record=lambda: raw,
         limits=MemberLimits(),
     )
-    links.introduce = introductions.ask
-    return introductions
+    return links
 
 
 async def start_three(pools: LinkPools, *, is_reachable: bool = True) -> tuple[Links, Links, Links]:
     """Start Ann, Dan and Bob. Dan is a director, and Bob, whose address is unknown, has dialed him."""
-    ann = await pools.start(key=KEYS[0])
-    dan = await pools.start(key=KEYS[3])
-    bob = await pools.start(key=KEYS[1], is_known=False)
-    endpoint = endpoint_of(ann) if is_reachable else Endpoint("127.0.0.1", 1)
-    introduce_with(ann, KEYS[0], {dan.node_id}, endpoint)
-    introduce_with(dan, KEYS[3], {dan.node_id}, endpoint_of(dan))
-    introduce_with(bob, KEYS[1], {dan.node_id}, endpoint_of(bob))
+    ann = await start_one(pools, KEYS[0], is_reachable=is_reachable)
+    dan = await start_one(pools, KEYS[3])
+    bob = await start_one(pools, KEYS[1], is_known=False)
     await ask(bob, dan)
     return ann, dan, bob
 

@@ -250,7 +250,7 @@ async def test_ci_jobs_survive_a_removal_and_are_no_members(world, cluster):
         assert [(await membership(job))[key] for key in ("state", "is_current")] == ["ci", True]
         await wait_members(job)
         assert await get_zip(job, world) == 200
-        assert not team_mesh(ann).policy.may_sign(job.node_id)
+        assert not team_mesh(ann).policy.access.may_sign(job.node_id)
         assert job.node_id not in ann.node.swarms.rotation.roster(saved_team(ann)).members
         await remove(ann, "eve" if name == "before" else "ci")
         await cluster.stop(job)
@@ -333,7 +333,7 @@ async def test_recovery_code_replaces_a_lost_administrator(cluster):
 
 async def test_two_members_with_one_name_need_an_id(cluster):
     ann, bob, other, _ = await create(cluster, "bob", "other")
-    other.node.swarms._parts.names._setting = "Bob"
+    other.node.swarms._parts().names._setting = "Bob"
     await sync(other)._describe_self()
     await wait_until(lambda: sync(ann).document.current.name(other.node_id) == "Bob")
     assert "several teammates" in await refused(ann, "rotate/office", {"without": "bob"})
@@ -425,9 +425,9 @@ async def test_removed_members_projects_and_signatures_stop_counting(world, clus
     await eve.node.commands.wait_written()
     assert (await ann.file(LIB, "zip")).status_code == 200
     await add_project(world, eve, LIB)
-    await wait_until(lambda: ann.node.commands.projects.announced("office").get(eve.node_id))
+    await wait_until(lambda: ann.node.commands.projects.team.announced("office").get(eve.node_id))
 
     await remove(ann, "eve")
-    await wait_until(lambda: eve.node_id not in ann.node.commands.projects.announced("office"))
+    await wait_until(lambda: eve.node_id not in ann.node.commands.projects.team.announced("office"))
     assert (await ann.file(LIB, "zip")).status_code != 200
     assert (await (await command(ann, go_sum(world, LIB)))(LIB, "zip")).status_code == 200

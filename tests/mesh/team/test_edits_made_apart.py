@@ -169,9 +169,9 @@ async def test_ci_jobs_link_to_each_other_and_to_a_member_that_has_forgotten_the
     value = await invite(ann, label="ci")
     jobs = [await start(cluster, name, swarm=value, offline=True) for name in ("one", "two")]
     await wait_until(lambda: all(len(job.node.swarms.meshes()[-1].links.linked()) == 2 for job in jobs))
-    sync(ann)._jobs.clear()
+    sync(ann).document.jobs.clear()
     team_mesh(ann).links.close_unwelcome()
-    await wait_until(lambda: len(sync(ann)._jobs) == 2 and len(team_mesh(ann).links.linked()) == 2)
+    await wait_until(lambda: len(sync(ann).document.jobs) == 2 and len(team_mesh(ann).links.linked()) == 2)
     assert await get_zip(jobs[0], world) == 200
 
 

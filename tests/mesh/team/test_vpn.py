@@ -50,7 +50,7 @@ async def send_home(client, *teammates):
         mesh.local_addresses = replace(mesh.local_addresses, vpn_addresses=frozenset({"127.0.0.1"}))
         mesh.teammates.publish()
     for other in teammates:
-        await wait_until(lambda other=other: other.node.mesh.policy.is_over_vpn(client.node_id))
+        await wait_until(lambda other=other: other.node.mesh.teammates.is_over_vpn(client.node_id))
 
 
 async def start_linked(cluster, *names, **settings):
@@ -160,7 +160,7 @@ async def test_provider_that_proves_to_be_behind_a_vpn_is_dropped(world, cluster
     await cache(world, ann, bob)
     await send_home(ann, bob, cid)
     mesh = bob.node.mesh
-    mesh.policy.is_over_vpn = lambda node: mesh.receiver.by_peer.for_peer(node).bytes > 0  # as if it had no link
+    mesh.teammates.is_over_vpn = lambda node: mesh.receiver.by_peer.for_peer(node).bytes > 0  # as if it had no link
     assert await download(world, bob) == "upstream"
 
 
@@ -172,7 +172,7 @@ async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world
     bob = await replication.start(cluster, "bob", ann)
     assert await fetch_statuses(ann) == {200}
     await send_home(ann)
-    await wait_until(lambda: team_mesh(bob, TEAM.name).policy.is_over_vpn(ann.node_id))
+    await wait_until(lambda: team_mesh(bob, TEAM.name).teammates.is_over_vpn(ann.node_id))
     asked_before = world.request_count(".zip")
 
     async def acquire(_count):
@@ -200,7 +200,7 @@ async def test_status_of_a_public_peer_is_ignored(cluster):
     mesh.policy.is_public = True
     mesh.teammates.on_unlinked(eve.node_id)
     await mesh.teammates._handle_notice(SimpleNamespace(peer=eve.node_id, message=LinkStatus(True, PAUSED)))
-    assert not mesh.policy.is_over_vpn(eve.node_id)
+    assert not mesh.teammates.is_over_vpn(eve.node_id)
     assert mesh.suppliers() == {eve.node_id}
 
     mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
@@ -214,7 +214,7 @@ async def test_projects_are_copied_over_a_vpn_in_both_directions(world, cluster)
     ann = await replication.start(cluster, "ann")
     bob = await replication.start(cluster, "bob", ann)
     await send_home(ann)
-    await wait_until(lambda: team_mesh(bob, TEAM.name).policy.is_over_vpn(ann.node_id))
+    await wait_until(lambda: team_mesh(bob, TEAM.name).teammates.is_over_vpn(ann.node_id))
     await add_project(world, ann, WIDGET)
     await add_project(world, bob, GADGET, name="other")
     for node in (ann, bob):
@@ -314,7 +314,7 @@ async def test_link_through_a_tunnel_does_not_replace_one_on_the_lan(cluster):
         before.append(links.table.find(bob.node_id))
         return len(before) == 1
 
-    links.is_tunnel = is_tunnel
+    links.rules = replace(links.rules, is_tunnel=is_tunnel)
     assert await links.dial(parse_address(bob.peer), deadline=math.inf) == bob.node_id
     assert links.table.find(bob.node_id) is before[0]
 

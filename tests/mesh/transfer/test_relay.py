@@ -14,7 +14,7 @@ from p2pmods.base.errors import MalformedData, PeerError, PeerNotReached, PeerRe
 from p2pmods.config.policy.rules import Rules, parse_rules
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import FetchFor, FindFor
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
@@ -67,15 +67,15 @@ class RelayHarness:
     failure: PeerError | None = None
 
     def __post_init__(self) -> None:
-        policy = SharingPolicy("sum.example.org", FixedPrivacy(self.private), is_public=True)
+        policy = SharingPolicy("sum.example.org", FixedPrivacy(self.private), OPEN_ACCESS, is_public=True)
         peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
         sender: Any = SimpleNamespace(send_file=self._upload, send_by_hash=self._upload)
         self.links.link(BOB)
         introductions: Any = SimpleNamespace(directors_for=lambda _node: (ANN, DAN), relay_only_nodes=frozenset)
         self.policy = policy
-        self.relay = ZipRelay(self.links, introductions, policy, peer_files, sender, limits=UploadLimits())
-        self.relay.download = self._download
-        self.relay.download_by_hash = self._find
+        self.relay = ZipRelay(
+            self.links, introductions, policy, peer_files, sender, UploadLimits(), self._download, self._find
+        )
 
     def _open(self, _key: FileKey, sha256: str) -> Any:
         return trio.CancelScope() if sha256 in self.stored else None  # any context manager
@@ -158,11 +158,6 @@ async def test_paused_node_does_not_relay(case: RelayHarness) -> None:
     case.policy.network.is_paused = True
     assert await case.receive(relay_request()) == BUSY
     assert case.downloads == []
-
-
-async def test_node_without_store_does_not_relay(case: RelayHarness) -> None:
-    case.relay.download = None
-    assert await case.receive(relay_request()) == NOT_HELD
 
 
 def numbered(number: int) -> FetchFor:
@@ -309,7 +304,6 @@ async def test_relayed_zip_is_verified_before_it_is_stored(pair: HostilePair) ->
     bad = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
     pair.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
     download, key, job = pair.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
-    assert download is not None
     holder = pair.eve.holder(bad, digest(bad))
     seen: list[Any] = []
 
@@ -329,10 +323,9 @@ async def test_relayed_zip_is_verified_before_it_is_stored(pair: HostilePair) ->
 async def test_denied_zip_is_not_relayed(pair: HostilePair) -> None:
     module = pair.next_version()
     data, rules = pair.world.zips[module], Rules(parse_rules([module.path]))
-    pair.ann.node.store.set_rules(lambda: rules)
+    pair.ann.node.store.policy.rules = lambda: rules
     pair.eve.handlers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
     download, job = pair.mesh.relay.download, RelayJob(bytes(16))
-    assert download is not None
     with pytest.raises(PeerError):
         await download(FileKey(module, FileKind.ZIP), pair.eve.holder(data, digest(data)), job)
     assert pair.eve.count(GetFile) == 0

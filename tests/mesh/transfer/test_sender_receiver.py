@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.receiver import holders_of_most_common
 from p2pmods.mesh.transfer.sender import FileSender, OpenFile
@@ -72,7 +72,8 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
     sender = FileSender(
         IncomingFiles(),
         peer_files,  # type: ignore[arg-type]
-        SharingPolicy("sum.example.org", FixedPrivacy(), is_public=True),
+        SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=True),
+        lambda _node: False,
         cap,  # type: ignore[arg-type]
         lambda *upload: uploads.append(upload),
         limits=UploadLimits(),
@@ -92,7 +93,8 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
     sender = FileSender(
         IncomingFiles(),
         None,  # type: ignore[arg-type]
-        SharingPolicy("sum.example.org", FixedPrivacy(), is_public=True),
+        SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=True),
+        lambda _node: False,
         UploadRateLimiter(None),
         lambda *_upload: None,
         limits=UploadLimits(),

@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, select_addresses
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate, is_internet_address, is_open_to_swarm
 from p2pmods.store.trust.evidence import Pin, SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash
@@ -22,7 +22,7 @@ RECORD = ExpectedHash(H1, SumdbProof(DATABASE, 0, 1))
 
 
 def new_gate(privacy: FixedPrivacy | None = None) -> StreamingGate:
-    policy = SharingPolicy(DATABASE, privacy or FixedPrivacy(), is_public=False)
+    policy = SharingPolicy(DATABASE, privacy or FixedPrivacy(), OPEN_ACCESS, is_public=False)
     return StreamingGate(PATH, policy, lambda server: server == PUBLIC)
 
 
@@ -83,7 +83,7 @@ def test_private_pattern_closes_it_at_any_time() -> None:
     privacy = FixedPrivacy()
     gates = [
         new_gate(privacy),
-        StreamingGate.for_verified_file(PATH, SharingPolicy(DATABASE, privacy, is_public=True)),
+        StreamingGate.for_verified_file(PATH, SharingPolicy(DATABASE, privacy, OPEN_ACCESS, is_public=True)),
     ]
     gates[0].comes_from([PUBLIC])
     gates[0].set_expected_hash(RECORD)
@@ -132,7 +132,9 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
 def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, team: bool, public: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
     addresses = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
-    policies = [SharingPolicy("sum.example", FixedPrivacy(), is_public=is_public) for is_public in (False, True)]
+    policies = [
+        SharingPolicy("sum.example", FixedPrivacy(), OPEN_ACCESS, is_public=is_public) for is_public in (False, True)
+    ]
     assert [is_open_to_swarm(server, addresses, policy) for policy in policies] == [team, public]
 
 

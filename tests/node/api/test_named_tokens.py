@@ -22,11 +22,10 @@ from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from p2pmods.testing import upstream_faults as faults
 from tests.base.httpd.test_tls import issue
 from tests.node.api.test_operations import https
+from tests.store.opening import open_store
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -268,7 +267,7 @@ async def test_the_audit_log_names_the_token_once_per_file(world: World) -> None
     assert secret not in audit.read_text()
     with audit.open("a") as file:
         file.write((json.dumps({"event": "padding"}) + "\n") * 2000)
-    store = Store.open(audit.parent, limits=StoreLimits())
+    store = open_store(audit.parent)
     try:
         assert rotate_audit(store._core, min_size=0)
     finally:

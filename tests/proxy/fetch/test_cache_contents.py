@@ -4,9 +4,8 @@ import pytest
 
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
-from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
-from p2pmods.store.store import Store
+from tests.store.opening import open_store
 from tests.world import WIDGET
 
 
@@ -23,7 +22,7 @@ async def test_lookups_by_version_and_by_module_agree(world, tmp_path):
     zip_path = cache.download / FileKey(other, FileKind.ZIP).url_path
     zip_path.parent.mkdir(parents=True)
     zip_path.write_bytes(world.zips[other])
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     try:
         local_files = LocalFiles(store, cache)
         assert local_files.kinds_by_version(WIDGET.path) == {

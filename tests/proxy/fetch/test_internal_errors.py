@@ -6,6 +6,7 @@ import threading
 from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -20,11 +21,11 @@ from p2pmods.sources.sumdb_client.sources import LogSources
 from p2pmods.sources.upstream.errors import UpstreamUnavailable
 from p2pmods.sources.upstream.proxy.url import parse_request_url, resolve_redirect
 from p2pmods.store.index.database import Database
-from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import VerifiedFile, admit, check_mod
 from tests.polling import wait_until
+from tests.store.opening import open_store
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -74,13 +75,18 @@ async def test_request_that_missed_just_before_the_file_arrived_does_not_fetch_i
 async def test_write_behind_survives_duplicate_files_and_failing_commits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = Store.open(tmp_path, limits=StoreLimits())
+    store = open_store(tmp_path)
     done: list[str] = []
     text = b"module example.org/acme/widget\n"
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
             write_behind = WriteBehind(
-                store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits()
+                store,
+                nursery,
+                BurstDetector(),
+                lambda _: done.append("committed"),
+                flush_deferred=AsyncMock(),
+                limits=CommitLimits(),
             )
             await write_behind.put(verified_mod(text), text)
             await write_behind.put(verified_mod(text), text)
@@ -94,7 +100,12 @@ async def test_write_behind_survives_duplicate_files_and_failing_commits(
         monkeypatch.setattr(store, "commit", broken)
         async with trio.open_nursery() as nursery:
             write_behind = WriteBehind(
-                store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits(max_files=2)
+                store,
+                nursery,
+                BurstDetector(),
+                lambda _: done.append("committed"),
+                flush_deferred=AsyncMock(),
+                limits=CommitLimits(max_files=2),
             )
             for _ in range(4):  # more than the queue holds
                 await write_behind.put(verified_mod(text), text)
@@ -208,7 +219,7 @@ async def test_client_lookup_of_a_private_path_is_not_sent_to_the_checksum_datab
 
 def test_postponed_verification_is_due_after_the_clock_is_set_back(tmp_path: Path) -> None:
     now = 2_000_000_000.0
-    store = Store.open(tmp_path, clock=lambda: now, limits=StoreLimits())
+    store = open_store(tmp_path, clock=lambda: now)
     text = b"module example.org/acme/widget\n"
     store.commit(verified_mod(text), text)
     store.postpone_proofs({WIDGET: 24 * 3600.0})
@@ -264,9 +275,16 @@ async def test_failing_after_commit_callback_does_not_stop_the_next(tmp_path: Pa
     def fail() -> None:
         raise RuntimeError("a fault of ours")
 
-    with closing(Store.open(tmp_path, limits=StoreLimits())) as store:
+    with closing(open_store(tmp_path)) as store:
         async with trio.open_nursery() as nursery:
-            write_behind = WriteBehind(store, nursery, BurstDetector(), lambda _verified: None, limits=CommitLimits())
+            write_behind = WriteBehind(
+                store,
+                nursery,
+                BurstDetector(),
+                lambda _verified: None,
+                flush_deferred=AsyncMock(),
+                limits=CommitLimits(),
+            )
             await write_behind.put(
                 verified_mod(b"module example.org/acme/widget\n"), b"module example.org/acme/widget\n"
             )

@@ -14,9 +14,8 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.proxy.ingest.prover import Prover
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from tests.privacy import FixedPrivacy
+from tests.store.opening import open_store
 from tests.store.samples import put
 
 if TYPE_CHECKING:
@@ -45,7 +44,7 @@ async def test_failed_lookups_back_off(
         return call(*args)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
-    store = Store.open(tmp_path / "data", clock=lambda: 1e9 + trio.current_time(), limits=StoreLimits())
+    store = open_store(tmp_path / "data", clock=lambda: 1e9 + trio.current_time())
     for number in range(modules):
         put(store, FileKey(ModuleVersion("example.com/m", f"v1.{number}.0"), FileKind.MOD))
     lookups: list[ModuleVersion] = []

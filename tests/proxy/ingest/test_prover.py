@@ -16,13 +16,12 @@ from p2pmods.proxy.alarms import raising
 from p2pmods.proxy.ingest import prover
 from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.limits import ProofLimits
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
 from tests.polling import wait_until
 from tests.privacy import FixedPrivacy
+from tests.store.opening import open_store
 from tests.store.samples import put
 from tests.world import WIDGET, Client, World, zip_h1
 
@@ -147,7 +146,7 @@ async def test_late_mismatch_removes_the_file_and_names_the_clients_that_got_it(
 async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
     tmp_path: Path,
 ) -> None:
-    store = Store.open(tmp_path / "data", limits=StoreLimits())
+    store = open_store(tmp_path / "data")
     modules = [ModuleVersion("example.com/m", f"v1.{number}.0") for number in range(4)]
     for module in modules:
         put(store, FileKey(module, FileKind.MOD))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -14,12 +15,11 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.ingest.burst_detector import BURST_FETCHES, IDLE_TIMEOUT, BurstDetector
 from p2pmods.proxy.ingest.limits import CommitLimits
 from p2pmods.proxy.ingest.write_behind import WriteBehind
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import VerifiedFile, admit, check_mod, check_zip
 from p2pmods.testing import upstream_faults as faults
 from tests.polling import wait_until
+from tests.store.opening import open_store
 from tests.world import WIDGET, World, limits_of
 
 if TYPE_CHECKING:
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from trio.testing import MockClock
+
+    from p2pmods.store.store import Store
 
 GO_MOD = b"module example.org/acme/widget\n"
 SOURCE = Source(SourceKind.UPSTREAM, "tests", 1.0)
@@ -39,7 +41,7 @@ def verified(number: int) -> VerifiedFile:
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
-    store = Store.open(tmp_path, limits=StoreLimits())
+    store = open_store(tmp_path)
     yield store
     store.close()
 
@@ -53,7 +55,9 @@ class BurstQueue:
         burst = BurstDetector()
         for _ in range(BURST_FETCHES):
             burst.record_fetch(now=trio.current_time())
-        self.write_behind = WriteBehind(store, nursery, burst, self._on_committed, limits=commits or CommitLimits())
+        self.write_behind = WriteBehind(
+            store, nursery, burst, self._on_committed, flush_deferred=AsyncMock(), limits=commits or CommitLimits()
+        )
 
     def _on_committed(self, verified: VerifiedFile) -> None:
         self.committed.append(verified.key.module.version)

@@ -26,6 +26,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
+from tests.store.opening import open_store
 from tests.store.samples import put_all
 from tests.world import limits_of, noise, open_cluster, wait_offered, wait_until_connected
 
@@ -55,6 +56,7 @@ class LimitedStore:
         self.on_peers: set[FileKey] = set()
         self.queries: list[list[FileKey]] = []
         self.idle_waits = 0
+        self.demand: dict[str, Demand] = {}
         self.disk_limiter = DiskLimiter(
             store,
             lambda: self.limit,
@@ -62,6 +64,8 @@ class LimitedStore:
             locate=self.locate,
             wait_idle=self.wait_idle,
             clock=lambda: self.now,
+            demand=lambda: self.demand,
+            bucket_zips=None,
             limits=limits or MaintenanceLimits(),
         )
 
@@ -100,7 +104,7 @@ class LimitedStore:
 def limited(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LimitedStore]:
     created: list[LimitedStore] = []
     limits = limits_of(request)
-    store = Store.open(
+    store = open_store(
         tmp_path / "data", clock=lambda: created[0].now if created else 0.0, limits=limits.get("store", StoreLimits())
     )
     created.append(LimitedStore(store, limits.get("maintenance")))
@@ -496,7 +500,7 @@ async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_t
 def need(limited: LimitedStore, *demands: Demand | None) -> None:
     """Say who needs each of MODULES."""
     named = {str(zip_of(module)): demand for module, demand in zip(MODULES, demands, strict=True) if demand}
-    limited.disk_limiter.demand = lambda: named
+    limited.demand = named
 
 
 async def test_unneeded_zips_are_evicted_before_older_ones_that_projects_need(limited: LimitedStore) -> None:

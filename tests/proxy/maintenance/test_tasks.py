@@ -18,6 +18,7 @@ from p2pmods.store.module_cache import ModuleCacheScanner as Scanner
 from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import SourceKind
 from tests.polling import wait_until
+from tests.store.opening import open_store
 from tests.store.samples import key, put_all
 from tests.store.test_module_cache import add_file, backdate
 from tests.store.test_scrub import flip_bit
@@ -31,7 +32,7 @@ LATER = ModuleVersion("example.com/later", "v0.1.0")
 
 
 async def test_scrub_runs_repeatedly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = Store.open(tmp_path / "data", limits=StoreLimits())
+    store = open_store(tmp_path / "data")
     put_all(store)
     flip_bit(store, key("zip"))
     sender, rounds = trio.open_memory_channel[int](1)
@@ -56,7 +57,7 @@ async def test_scrub_runs_repeatedly(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 async def test_disabled_module_cache_is_removed_from_the_index(tmp_path: Path) -> None:
-    store = Store.open(tmp_path / "data", limits=StoreLimits())
+    store = open_store(tmp_path / "data")
     put_all(store)
     cache = ModuleCache(tmp_path / "cache")
     add_file(cache, key("zip", LATER))
@@ -89,7 +90,7 @@ async def test_module_cache_scan_pauses_nine_tenths_of_the_time(
 
 
 async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) -> None:
-    store = Store.open(tmp_path / "data", limits=StoreLimits())
+    store = open_store(tmp_path / "data")
     cache = ModuleCache(tmp_path / "cache")
     for kind in ("info", "mod", "zip"):
         add_file(cache, key(kind, LATER))
@@ -109,7 +110,7 @@ async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) 
 async def test_idle_tasks_neither_write_nor_scan_and_still_notice_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = Store.open(tmp_path / "data", limits=StoreLimits())
+    store = open_store(tmp_path / "data")
     cache = ModuleCache(tmp_path / "cache")
     add_file(cache, key("mod"))
     backdate(cache)
@@ -139,7 +140,7 @@ async def test_idle_tasks_neither_write_nor_scan_and_still_notice_changes(
 
 
 async def test_module_cache_is_indexed_soon_after_a_build(tmp_path: Path) -> None:
-    store = Store.open(tmp_path / "data", limits=StoreLimits(flush_interval=0.01))
+    store = open_store(tmp_path / "data", limits=StoreLimits(flush_interval=0.01))
     cache = ModuleCache(tmp_path / "cache")
     idle: Any = SimpleNamespace(run=trio.sleep_forever, wake=lambda: None)
     maintenance = tasks.Maintenance(store, cache, idle, idle, MaintenanceLimits(scan_delay=0))

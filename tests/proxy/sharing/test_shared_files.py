@@ -12,7 +12,7 @@ import trio
 
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.protocol.transfer.messages import INFO, MAX_METADATA, MOD, GetMetadata, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import NotHeld
 from p2pmods.proxy.ingest.fetch_result import FetchResult
@@ -57,7 +57,7 @@ class ServedFiles:
             start=self.start,
         )
         fetcher: Any = SimpleNamespace(get_uncommitted=self.uncommitted.get, get_for_peer=self.fetch)
-        policy = SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), is_public=True)
+        policy = SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), OPEN_ACCESS, is_public=True)
         manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None)  # Only private modules use it.
         return SharedFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 

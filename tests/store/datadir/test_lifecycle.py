@@ -22,14 +22,15 @@ from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.node_leases import NodeLease
 from p2pmods.store.index.database import application_id
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from tests.disks import as_ordinary_user, make_read_only, make_writable
+from tests.store.opening import open_store
 from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
+
+    from p2pmods.store.store import Store
 
 __all__ = ["as_ordinary_user"]
 posix = pytest.mark.posix("POSIX permissions and links")
@@ -38,7 +39,7 @@ import sys
 from pathlib import Path
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
-store = Store.open(Path(sys.argv[1]), limits=StoreLimits())
+store = Store.open(Path(sys.argv[1]), limits=StoreLimits(), rules=object, signers=object)
 print("open", flush=True)
 sys.stdin.read()
 """
@@ -61,9 +62,9 @@ def start_lock_holder(data: Path) -> subprocess.Popen[str]:
 def test_second_node_cannot_open_a_locked_store_and_learns_the_owner(data: Path) -> None:
     with start_lock_holder(data) as process:
         with pytest.raises(StoreError, match=f"in use by p2pmods process {process.pid}\nhint: stop"):
-            Store.open(data, limits=StoreLimits())
+            open_store(data)
         process.communicate()
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
 
 
 @pytest.mark.slow
@@ -72,34 +73,34 @@ def test_killed_node_releases_its_lock(data: Path) -> None:
         process.kill()
         process.wait()
     assert (data / "lock").exists()
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
 
 
 def test_one_process_cannot_open_a_store_twice(store: Store, data: Path) -> None:
     with pytest.raises(StoreError, match=str(os.getpid())):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     store.close()
     store.close()
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
 
 
 def test_owner_pid_falls_back_to_node_json(store: Store, data: Path) -> None:
     (data / "lock.pid").unlink()
     (data / "node.json").write_text('{"pid": 4711}')
     with pytest.raises(StoreError, match="4711"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     for damaged in ("[]", '{"pid": 1e999}', "[" * 10_000):
         (data / "node.json").write_text(damaged)
         with pytest.raises(StoreError, match="another p2pmods process"):
-            Store.open(data, limits=StoreLimits())
+            open_store(data)
 
 
 def test_leftover_temp_files_are_removed_on_open(data: Path) -> None:
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
     (data / "tmp" / "x.part").write_bytes(b"half")
     (data / "tmp" / "y.evidence").mkdir()
     (data / "tmp" / "y.evidence" / "z").write_bytes(b"half")
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
     assert not list((data / "tmp").iterdir())
 
 
@@ -107,7 +108,7 @@ def test_leftover_temp_files_are_removed_on_open(data: Path) -> None:
 def test_data_directory_is_private_to_its_owner(data: Path) -> None:
     data.mkdir(mode=0o755)
     data.chmod(0o755)
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put_all(store)
     store.close()
     assert stat.S_IMODE(data.stat().st_mode) == 0o700
@@ -122,14 +123,12 @@ def test_directory_with_unrelated_files_keeps_its_mode(data: Path) -> None:
     data.chmod(0o755)
     (data / "holiday.jpg").write_bytes(b"")
     for _ in range(2):
-        Store.open(data, limits=StoreLimits()).close()
+        open_store(data).close()
         assert stat.S_IMODE(data.stat().st_mode) == 0o755
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
-@pytest.mark.parametrize(
-    "make", [lambda data: Store.open(data, limits=StoreLimits()).close(), ensure_publish_token, NodeLease]
-)
+@pytest.mark.parametrize("make", [lambda data: open_store(data).close(), ensure_publish_token, NodeLease])
 def test_git_ignores_a_data_directory_in_a_repository(tmp_path: Path, make: Callable[[Path], object]) -> None:
     subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
     make(tmp_path / "data")
@@ -137,20 +136,20 @@ def test_git_ignores_a_data_directory_in_a_repository(tmp_path: Path, make: Call
 
 
 def test_existing_gitignore_is_preserved(data: Path) -> None:
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
     (data / ".gitignore").write_text("!config.toml\n")
-    Store.open(data, limits=StoreLimits()).close()
+    open_store(data).close()
     assert (data / ".gitignore").read_text() == "!config.toml\n"
 
 
 def test_directory_with_unrelated_files_gets_no_gitignore(tmp_path: Path) -> None:
     (tmp_path / "main.go").touch()
-    Store.open(tmp_path, limits=StoreLimits()).close()
+    open_store(tmp_path).close()
     assert not (tmp_path / ".gitignore").exists()
 
 
 def test_store_from_a_newer_release_is_rejected_unmodified(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put_all(store)
     store.close()
     with sqlite3.connect(data / "index.sqlite") as connection:
@@ -159,10 +158,10 @@ def test_store_from_a_newer_release_is_rejected_unmodified(data: Path) -> None:
     connection.close()
     before = (data / "index.sqlite").read_bytes()
     with pytest.raises(StoreError, match=r"written by a newer p2pmods .*\nhint: upgrade p2pmods"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     assert (data / "index.sqlite").read_bytes() == before
     with pytest.raises(StoreError, match="newer"):  # The lock was released.
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
 
 
 @posix
@@ -173,7 +172,7 @@ def test_a_symbolic_link_is_not_followed(data: Path, tmp_path: Path, name: str) 
     data.mkdir()
     (data / name).symlink_to(elsewhere)
     with pytest.raises(StoreError, match="is a symbolic link, which is not allowed inside"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     assert not list(elsewhere.iterdir())
 
 
@@ -182,14 +181,14 @@ def test_the_data_directory_may_be_a_symbolic_link(data: Path, tmp_path: Path) -
     disk = tmp_path / "disk"
     data.symlink_to(disk)
     with pytest.raises(StoreError, match="which does not exist"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     disk.mkdir()
     assert not lifecycle.is_locked(data)
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     try:
         assert put(store, key("mod")).path.resolve().is_relative_to(disk)
         with pytest.raises(StoreError, match="is in use"):
-            Store.open(disk, limits=StoreLimits())
+            open_store(disk)
     finally:
         store.close()
 
@@ -202,7 +201,7 @@ def test_a_linked_data_directory_of_another_user_is_refused(data: Path, tmp_path
     data.symlink_to(disk)
     os.lchown(data if foreign == "link" else disk, 65534, -1)
     with pytest.raises(StoreError, match="user 65534"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     assert not list(disk.iterdir())
 
 
@@ -219,18 +218,18 @@ def test_commit_does_not_follow_a_symlink_under_modules(store: Store, tmp_path: 
 @posix
 @pytest.mark.parametrize("name", ["audit.jsonl", "index.sqlite", "node.json"])
 def test_fifo_in_place_of_a_file_does_not_block(data: Path, name: str) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     store.close()
     (data / name).unlink(missing_ok=True)
     os.mkfifo(data / name)
-    with suppress(StoreError), closing(Store.open(data, limits=StoreLimits())) as store:
+    with suppress(StoreError), closing(open_store(data)) as store:
         put_all(store)
 
 
 def test_regular_file_is_rejected_as_data_directory(data: Path) -> None:
     data.write_bytes(b"")
     with pytest.raises(StoreError, match="choose another"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
 
 
 @posix
@@ -239,20 +238,20 @@ def test_directory_owned_by_another_user_is_rejected(data: Path) -> None:
     data.mkdir()
     os.chown(data, 12345, 12345)
     with pytest.raises(StoreError, match="owned by user 12345, not by you"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
 
 
 @posix
 @pytest.mark.parametrize("missing", ["", "lock", "index.sqlite", "audit.jsonl"])
 def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_user: Path, missing: str) -> None:
     data = as_ordinary_user / "data"
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put(store, key("mod"), proven=True)
     store.close()
     if missing:
         (data / missing).unlink()
     make_read_only(data)
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     stored = trio.run(store.get, key("mod"))
     assert stored is not None
     descriptor = store.open_file(stored)
@@ -262,14 +261,14 @@ def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_use
         put(store, key("info"))
     assert "permission denied" in (store.statistics().disk_error or "")
     with pytest.raises(StoreError, match="is in use by"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     make_writable(data)
     assert store.check_disk() is None
     put(store, key("info"))
     with pytest.raises(StoreError, match="is in use by"):
-        Store.open(data, limits=StoreLimits())
+        open_store(data)
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert {file.key.kind.value for page in reopened.pages() for file in page} == {"info", "mod"}
     reopened.close()
 
@@ -277,15 +276,15 @@ def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_use
 @posix
 def test_removal_persists_although_the_index_is_read_only(as_ordinary_user: Path) -> None:
     data = as_ordinary_user / "data"
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put(store, key("mod"))
     store.close()
     (data / "index.sqlite").chmod(0o400)
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     assert store.remove(WIDGET).files
     store.close()
     (data / "index.sqlite").chmod(0o600)
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     with pytest.raises(VersionRefused, match="p2pmods rm"):
         reopened.get_nowait(key("mod"))
     assert not list(reopened.pages())
@@ -296,7 +295,7 @@ def test_removal_persists_although_the_index_is_read_only(as_ordinary_user: Path
 @posix
 def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> None:
     data = as_ordinary_user / "data"
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put(store, key("mod"))
     for path in (data / "modules", data / "tmp", (data / "modules" / key("mod").url_path).parent):
         path.chmod(0o500)
@@ -312,7 +311,7 @@ def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> 
 
 @pytest.mark.posix("removes an index that SQLite has open")
 async def test_store_deleted_while_open_serves_nothing_and_reports_an_error(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put_all(store)
     shutil.rmtree(data)
     assert await store.get(key("mod")) is None

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
+from tests.store.opening import open_store
 from tests.store.samples import WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from p2pmods.store.store import Store
 
 NEWER = ModuleVersion(WIDGET.path, "v1.3.0")
 PSEUDO = ModuleVersion(WIDGET.path, "v0.0.0-20240102030405-0123456789ab")
@@ -116,7 +117,7 @@ async def test_synthesized_info_is_recognized_after_an_index_rebuild(store: Stor
     (data / "index.sqlite").unlink()
     (data / "audit.jsonl").unlink()
     (data / "index.sqlite").write_bytes(b"nonsense")
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     for module in (WIDGET, PSEUDO):
         assert await reopened.get(key("info", module)) is None
         assert info(reopened, module).exists()

@@ -5,16 +5,15 @@ from __future__ import annotations
 from contextlib import closing
 
 from p2pmods.store.index import counters
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import SourceKind
+from tests.store.opening import open_store
 
 
 def test_daily_count_survives_a_restart_and_resets_at_midnight(data, monkeypatch):
     seen = []
     for day in (0, 20260101, 20260101, 20260102):  # Earlier releases wrote all counts under day 0.
         monkeypatch.setattr(counters, "_day", lambda day=day: day)
-        with closing(Store.open(data, limits=StoreLimits())) as store:
+        with closing(open_store(data)) as store:
             store.count_served(SourceKind.PEER, 10)
             statistics = store.statistics()
             seen.append((statistics.traffic_today["peer"].bytes, statistics.traffic["peer"].bytes))

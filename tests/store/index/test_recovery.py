@@ -18,14 +18,15 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
-from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import FromUpstream, Pin, Source, SourceKind
 from p2pmods.store.types import SavedResponse
+from tests.store.opening import open_store
 from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from p2pmods.store.store import Store
 
 UNPROVEN = ModuleVersion("example.com/unproven", "v0.1.0")
 REMOVED = ModuleVersion("example.com/removed", "v0.1.0")
@@ -66,11 +67,11 @@ def truncate_index(data: Path) -> None:
 async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
     data: Path, corrupt: Callable[[Path], None]
 ) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     fill(store)
     store.close()
     corrupt(data)
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert [stored_file.version for stored_file in reopened.versions(WIDGET.path)] == ["v1.2.3"]
     for kind in FileKind:
         stored = await reopened.get(FileKey(WIDGET, kind))
@@ -97,24 +98,24 @@ async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
 
 
 async def test_logged_evidence_does_not_apply_to_a_modified_file(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     stored = put(store, key("zip"), proven=True)
     store.close()
     delete_index(data)
     stored.path.write_bytes(content_of(key("zip"), "evil"))
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert await reopened.get(key("zip")) is None
     reopened.close()
 
 
 async def test_files_are_rechecked_and_unproven_without_index_and_log(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put_all(store)
     store.add_evidence(key("zip"), PROOF)
     store.close()
     delete_index(data)
     (data / "audit.jsonl").unlink()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     for kind in FileKind:
         stored = await reopened.get(FileKey(WIDGET, kind))
         assert stored is not None
@@ -124,18 +125,18 @@ async def test_files_are_rechecked_and_unproven_without_index_and_log(data: Path
 
 
 async def test_rebuild_skips_truncated_and_malformed_log_lines(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put(store, key("zip"), proven=True)
     store.close()
     with (data / "audit.jsonl").open("ab") as log:
         log.write(b'[]\n{"event":"entered"}\n{"event":"removed","at":1,"path":"UP","version":"x"}\n')
         # The last line is incomplete.
         log.write(b'{"at": "x", "event": 5}\n\xff\xfe\n' + b"[" * 100_000 + b'\n{"at": 1, "eve')
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     put(store, key("mod"), proven=True)
     store.close()
     delete_index(data)
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     for kind in ("zip", "mod"):
         stored = await reopened.get(key(kind))
         assert stored is not None
@@ -154,12 +155,12 @@ def test_log_has_one_line_per_committed_or_refused_file(store: Store, data: Path
 
 
 def test_saved_responses_and_highest_version_survive_a_restart(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\n", UPSTREAM))
     store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM))
     store.record_versions(WIDGET.path, ["v1.0.0", "v1.1.0"])
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert reopened.upstream_lists.load_response(WIDGET.path, "list") == SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM)
     assert reopened.upstream_lists.load_response(WIDGET.path, "@latest") is None
     assert reopened.upstream_lists.highest(WIDGET.path) == "v1.1.0"
@@ -173,7 +174,7 @@ FLIPS = st.lists(st.tuples(st.floats(0, 1, exclude_max=True), st.integers(0, 255
 @pytest.fixture(scope="module")
 def filled(tmp_path_factory: pytest.TempPathFactory) -> Path:
     data = tmp_path_factory.mktemp("filled") / "data"
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     fill(store)
     store.upstream_lists.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
     store.close()
@@ -233,7 +234,7 @@ def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[f
         (data / "audit.jsonl").unlink()  # The log is written to, so it must not be a hard link.
         (data / "audit.jsonl").write_bytes((filled / "audit.jsonl").read_bytes())
         flip(data / "index.sqlite", flips)
-        store = Store.open(data, limits=StoreLimits())
+        store = open_store(data)
         try:
             trio.run(assert_store_is_consistent, store)
         finally:
@@ -250,7 +251,7 @@ def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[f
     ],
 )
 async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     fill(store)
     response = SavedResponse(b"v1.2.3", UPSTREAM)
     store.upstream_lists.save_response(WIDGET.path, "list", response)
@@ -258,7 +259,7 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     before = await store.get(key("zip"))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {flip}").rowcount)
     store.close()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     after = await reopened.get(key("zip"))
     assert before is not None
     assert after is not None
@@ -293,7 +294,7 @@ async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, d
 
 
 async def test_index_corrupted_while_open_is_rebuilt(data: Path) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     fill(store)
     store._core.database.write(lambda connection: connection.execute("UPDATE files SET sha256 = 'x' || sha256"))
     await assert_store_is_consistent(store)
@@ -338,7 +339,7 @@ def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> No
     expected = snapshot(store)
     store.close()
     (data / "index.sqlite").unlink()
-    reopened = Store.open(data, limits=StoreLimits())
+    reopened = open_store(data)
     assert snapshot(reopened) == expected
     reopened.close()
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from itertools import starmap
 from pathlib import Path
@@ -60,7 +60,6 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
 from p2pmods.store.datadir.layout import Layout, pinned_path
-from p2pmods.store.limits import StoreLimits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -353,14 +352,13 @@ def _file_name(item: Any) -> str:
 
 def _locate_on_disk(data: Path, keys: Sequence[object], sums: GoSum) -> LocationsReport:
     """Return what a node would answer to `check`, without its peers."""
-    from p2pmods.cli.client.stopped_node import local_files_in
+    from p2pmods.cli.client.stopped_node import local_files_in, opened_store
     from p2pmods.node.control.get_and_check import locate_locally
-    from p2pmods.store.store import Store
 
     config = load_settings({"data": str(data)}, show_notices=False)
     with scratch_directory("store") as scratch:  # If no node has run yet, an empty store stands in for its own.
         directory = data if Layout(data).modules.is_dir() else scratch / "data"
-        with closing(Store.open(directory, limits=StoreLimits())) as store:
+        with opened_store(directory, config, may_create=True) as store:
             return locate_locally(local_files_in(store, config), keys, sums.h1)[0]
 
 

@@ -9,7 +9,7 @@ import click
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.cli.client.settings_and_store import data_directory, opened_store
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.health.alarms import active_alarms, tree_rows
 from p2pmods.cli.installer.service.lifecycle import (
     installed_settings_for,
@@ -77,7 +77,9 @@ def unfreeze(data: Path | None, trust: str, *, skip_confirmation: bool) -> None:
     if node is not None:
         stop_node(node, directory)
     try:
-        with opened_store(directory) as store:  # Its lock keeps a node from starting meanwhile.
+        from p2pmods.cli.client.stopped_node import opened_store
+
+        with opened_store(directory, None) as store:  # Its lock keeps a node from starting meanwhile.
             for path in remembered:
                 shutil.rmtree(path)
             for database in databases:

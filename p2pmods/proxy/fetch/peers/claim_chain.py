@@ -91,7 +91,7 @@ class ClaimChain:
 
     def _passes_over(self, mesh: Mesh, node: str) -> bool:
         """Return whether to prefer the upstream to `node`, and remember it for the second round."""
-        is_avoided = self.upstream_error() is None and mesh.policy.is_over_vpn(node)
+        is_avoided = self.upstream_error() is None and mesh.teammates.is_over_vpn(node)
         if is_avoided:
             self._passed_over.add(node)
         return is_avoided

@@ -100,12 +100,7 @@ class RelayFetcher:
         self._write_behind = write_behind
         self._rate_limit = TokenBucket(*peer_sumdb.limits.relay_rate_limit)
 
-    def serve(self, mesh: Mesh) -> None:
-        """Offer relaying to the peers in `mesh`."""
-        mesh.relay.download = partial(self._relay, mesh)
-        mesh.relay.download_by_hash = partial(self._relay_by_hash, mesh)
-
-    async def _relay_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+    async def download_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
         if self._store.marks(key):
             return
@@ -120,7 +115,7 @@ class RelayFetcher:
         self._store.pinned.mark_expendable(key, h1)
         return result
 
-    async def _relay(self, mesh: Mesh, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None:
+    async def download(self, mesh: Mesh, key: FileKey, source: Provider | ActiveDownload, job: RelayJob) -> None:
         """Download a zip and stream it to the requesting peer. Raises PeerError, SourceError and StoreError."""
         if self._store.marks(key):  # The zip would be streamed before the store could refuse it.
             raise PeerError(mesh.node_id, "this node does not serve that version")

@@ -149,7 +149,7 @@ class PrivateModuleFetcher:
     def record_origin_download(self, key: FileKey) -> None:
         """Record that a file of a shared module was downloaded from its origin, because no teammate had it."""
         if key.kind is not FileKind.INFO:
-            self._manifests.start_signing(key.module)
+            self._manifests.on_origin_download.notify(key.module)
 
     async def _fetch_info(self, mesh: Mesh, key: FileKey) -> FetchResult | None:
         mod = FileKey(key.module, FileKind.MOD)

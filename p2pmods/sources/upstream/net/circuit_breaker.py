@@ -29,9 +29,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.request_context import current_context, fail_fast_timeout, is_command_offline
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
+from p2pmods.base.util.listeners import Listeners
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Collection, Iterator
 
 RETRY_HOLDOFF: Final = 5.0  # seconds without requests to a host after a failure; long enough for two probes
 # Seconds for which a captive portal is assumed after its page was seen, unless a file arrives.
@@ -100,10 +101,10 @@ class HostReachability:
         self._portal_seen_at = -math.inf
         self._last_request_at: dict[str, float] = {}
         self._last_probe_at: dict[str, float] = {}
-        self.on_request: Callable[[], None] = lambda: None  # called before each request to any host
-        self.on_suspicion: Callable[[], None] = lambda: None  # called when a host or route is late or first fails
-        self.on_offline: Callable[[], None] = lambda: None  # called when the node goes offline
-        self.on_online: Callable[[], None] = lambda: None  # called when a host responds after the node was offline
+        self.on_request: Listeners[[]] = Listeners()  # called before each request to any host
+        self.on_suspicion: Listeners[[]] = Listeners()  # called when a host or route is late or first fails
+        self.on_offline: Listeners[[]] = Listeners()  # called when the node goes offline
+        self.on_online: Listeners[[]] = Listeners()  # called when a host responds after the node was offline
 
     @property
     def is_forced_offline(self) -> bool:
@@ -154,7 +155,7 @@ class HostReachability:
         The call counts as a recent request to `host` for `next_to_probe`.
         """
         self._last_request_at[host] = now
-        self.on_request()
+        self.on_request.notify()
         outage = self._outages.get(host)
         if outage is None:
             return 0.0
@@ -280,10 +281,10 @@ class HostReachability:
         was_down = self.is_network_down
         if host not in self._outages:
             self._last_probe_at.pop(host, None)  # A new outage is probed before the old ones.
-            self.on_suspicion()
+            self.on_suspicion.notify()
         self._outages[host] = outage
         if self.is_network_down and not was_down:
-            self.on_offline()
+            self.on_offline.notify()
 
     def succeeded(self, host: str, *, now: float) -> None:
         """Record a response from `host`. If the node was offline, this ends the outages of all hosts."""
@@ -293,7 +294,7 @@ class HostReachability:
         self._outages.pop(host, None)
         self._last_response_at[host] = self._last_contact_at[host] = now
         if was_down:
-            self.on_online()
+            self.on_online.notify()
 
     def next_to_probe(self, known: Collection[str], *, now: float) -> str | None:
         """Return the least recently probed host in `known` that is in an outage and has had a recent request.

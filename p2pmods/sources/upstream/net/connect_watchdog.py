@@ -79,7 +79,7 @@ class ConnectWatchdog:
         first_timeout = min(reachability.unresponsive_timeout(self._unresponsive_timeout), limit)
         if not reachability.is_in_outage(self._host):
             await self._wait_for_timeout(first_timeout * SUSPICION_FRACTION)
-            reachability.on_suspicion()
+            reachability.on_suspicion.notify()
         await self._wait_for_timeout(first_timeout)
         self._report()
         timeout = min(fail_fast_timeout(), self._connect_timeout)

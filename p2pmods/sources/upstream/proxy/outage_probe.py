@@ -30,7 +30,7 @@ class OutageProbe:
         self._requested_at = trio.current_time()
         self._requested = trio.lowlevel.ParkingLot()
         self._awaited: set[str] = set()  # the hosts that have such a probe
-        client.reachability.on_request = self._on_request
+        client.reachability.on_request.append(self._on_request)
 
     def _on_request(self) -> None:
         self._requested_at = trio.current_time()

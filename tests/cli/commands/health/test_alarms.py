@@ -14,12 +14,12 @@ from p2pmods.base.errors import StoreError
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
-from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import Source, SourceKind, SumdbProof
 from p2pmods.store.types import Alarm
 from tests.cli.reports import is_one_error, row, squeezed
 from tests.cli.runner import CommandResult, p2pmods_in_process
+from tests.store.opening import open_store
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +38,7 @@ def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def change_store(data: Path, *steps: Callable[[Store], object]) -> None:
-    store = Store.open(data, limits=StoreLimits())
+    store = open_store(data)
     for step in steps:
         step(store)
     store.close()

@@ -145,8 +145,8 @@ def test_previously_healthy_host_is_probed_to_tell_a_network_outage_from_a_host_
 
 def test_offline_and_online_callbacks_are_each_called_once() -> None:
     state, events = HostReachability(), []
-    state.on_offline = lambda: events.append("lost")
-    state.on_online = lambda: events.append("back")
+    state.on_offline.append(lambda: events.append("lost"))
+    state.on_online.append(lambda: events.append("back"))
     state.succeeded(HOST, now=0)
     state.mark_unresponsive(HOST, started=1)
     fail_request(state, HOST, now=1)
@@ -158,7 +158,7 @@ def test_offline_and_online_callbacks_are_each_called_once() -> None:
 
 def test_outage_is_suspected_once_for_each_host_and_route() -> None:
     state, events = HostReachability(), []
-    state.on_suspicion = lambda: events.append("outage")
+    state.on_suspicion.append(lambda: events.append("outage"))
     for now in (0, 100):
         fail_request(state, HOST, now=now)
         state.mark_unresponsive(ROUTE, started=now)
@@ -169,7 +169,7 @@ def test_outage_is_suspected_once_for_each_host_and_route() -> None:
 @pytest.mark.parametrize(("delay", "expected"), [(0.1, []), (1, ["suspected"])])
 async def test_late_connection_raises_a_suspicion_before_any_outage(delay: float, expected: list[str]) -> None:
     state, events = HostReachability(), []
-    state.on_suspicion = lambda: events.append("suspected")
+    state.on_suspicion.append(lambda: events.append("suspected"))
     await ConnectWatchdog(state, HOST, unresponsive_timeout=1.5, connect_timeout=10).watch(partial(trio.sleep, delay))
     assert events == expected
     assert not state.has_outage
@@ -204,7 +204,7 @@ def test_slow_network_gets_more_time_during_another_outage() -> None:
 
 def test_recovery_of_one_host_does_not_call_the_online_callback() -> None:
     state, events = HostReachability(), []
-    state.on_online = lambda: events.append("back")
+    state.on_online.append(lambda: events.append("back"))
     state.succeeded(OTHER, now=0)
     fail_request(state, HOST, now=1)
     state.succeeded(OTHER, now=2)

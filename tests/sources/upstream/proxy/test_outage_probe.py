@@ -108,7 +108,7 @@ async def fail_to_reach(client: ProxyClient) -> tuple[FakeUpstream, str]:
 async def test_successful_probe_ends_the_outage_and_names_no_module(client: ProxyClient) -> None:
     server, authority = await fail_to_reach(client)
     events: list[str] = []
-    client.reachability.on_online = lambda: events.append("back")
+    client.reachability.on_online.append(lambda: events.append("back"))
     async with server.running():
         await client.probe(authority)
         assert server.requests == ["/sumdb/sum.golang.org/supported"]
