@@ -13,6 +13,7 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.metered_connection import is_metered
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.system.battery import battery_charge
+from p2pmods.base.util.listeners import Listeners
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -83,7 +84,7 @@ class NetworkPolicy:
         self._denying = (_DENY,) if has_upload_limit else (_DENY, _OPT_IN)
         self._checked = trio.Event()
         self._network_changed = trio.Event()
-        self._watchers: list[Callable[[], None]] = []
+        self.on_change: Listeners[[]] = Listeners()  # The answers about uploads may have changed.
 
     def problem(self, purpose: Purpose) -> Problem | None:
         """Return why the network may not be used for `purpose` now, or None if it may."""
@@ -117,15 +118,6 @@ class NetworkPolicy:
         with self._changing():
             self.is_paused = is_paused
 
-    @contextmanager
-    def watching(self, on_change: Callable[[], None]) -> Iterator[None]:
-        """Call `on_change` during the block, whenever the answers about uploads may have changed."""
-        self._watchers.append(on_change)
-        try:
-            yield
-        finally:
-            self._watchers.remove(on_change)
-
     async def run(self) -> None:
         """Check the battery and the connection periodically, until canceled."""
         while True:
@@ -152,8 +144,7 @@ class NetworkPolicy:
         before = self._conditions()
         yield
         if self._conditions() != before:
-            for on_change in self._watchers:
-                on_change()
+            self.on_change.notify()
 
     def _conditions(self) -> tuple[bool, ...]:
         return self.is_paused, self.is_metered, self._low_charge is not None

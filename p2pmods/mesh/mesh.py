@@ -98,7 +98,7 @@ class Mesh:
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now), relayed)
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self._publish_addresses(self._read_local_addresses())
-        context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
+        self.sender.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
         self.sender.vpn_rate_limiter.rate = VPN_RATE if settings.upload_limit.is_automatic else None
         self.roles.wake()
 
@@ -197,7 +197,7 @@ class Mesh:
             if self._mdns is not None:
                 self._services.start_soon(self._mdns.run, self.local_addresses)
             task_status.started()
-            with self.policy.network.watching(self._on_uploads_changed):
+            with self.policy.network.on_change.subscribed(self._on_uploads_changed):
                 self.teammates.publish()
                 await trio.sleep_forever()
 

@@ -130,7 +130,6 @@ def _build_bucket_writer(
     from p2pmods.proxy.sharing.bucket_files import FileUploader
     from p2pmods.proxy.sharing.bucket_writer import BucketWriter
 
-    queue.includes_unproven = config.bucket_private
     checksums = None
     if config.sumdb is not None:
         checksums = ChecksumUploader(bucket, sumdb.client, config.sumdb.verifier_key, queue)

@@ -52,8 +52,10 @@ async def run_node(
     use_resolver_threads()
     rules = LiveRules(config)
     # A cycle: the signers include this node, whose key may be created only under the store's lock.
-    open_store = partial(Store.open, limits=limits.store, rules=rules.current, signers=lambda: parts.core.signers)
-    store = await trio.to_thread.run_sync(open_store, config.data)
+    open_store = partial(Store.open, config.data, rules=rules.current, signers=lambda: parts.core.signers)
+    store = await trio.to_thread.run_sync(
+        partial(open_store, limits=limits.store, uploads_private=config.bucket_private)
+    )
     with ExitStack() as cleanup:
         cleanup.callback(store.close)
         async with trio.open_nursery() as nursery, _open_background_tasks(nursery) as background:

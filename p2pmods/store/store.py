@@ -118,7 +118,7 @@ class Store:
     Create one with `Store.open`.
     """
 
-    def __init__(self, core: StoreCore, lock: Lock) -> None:
+    def __init__(self, core: StoreCore, lock: Lock, uploads_private: bool) -> None:
         self._core = core
         self.policy = core.marks  # the marks and rules, which decide whether a version may be used
         self.refusal = core.marks.refusal
@@ -128,7 +128,7 @@ class Store:
         self._generation_rules = self.rules  # the rules that `generation` has accounted for
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
-        self.bucket_queue = BucketQueue(core.database)
+        self.bucket_queue = BucketQueue(core.database, includes_unproven=uploads_private)
         self.file_rows = core.rows  # for queries; files are added and removed through this class
         self.side_tables = core.side_tables  # likewise for queries
         self.upstream_lists = core.upstream_lists
@@ -168,6 +168,7 @@ class Store:
         limits: StoreLimits,
         rules: Callable[[], Rules],
         signers: Callable[[], Signers],
+        uploads_private: bool = False,
     ) -> Store:
         """Create or open the store in the directory `data`. Raises StoreError, with a hint for the user.
 
@@ -178,7 +179,7 @@ class Store:
         lock = lifecycle.lock(layout)
         try:
             lifecycle.clear_tmp(layout)
-            return cls(StoreCore(layout, clock, limits, rules, signers), lock)
+            return cls(StoreCore(layout, clock, limits, rules, signers), lock, uploads_private)
         except BaseException:
             lock.release()
             raise
@@ -369,17 +370,6 @@ class Store:
         Blocks in proportion to the number of modules. Raises StoreError.
         """
         return self._core.rows.filter_unproven([module for module in modules if not self._core.marks.lookup(module)])
-
-    def watch(self, on_change: Callable[[Iterable[FileKey]], None]) -> None:
-        """Register `on_change` to receive the keys of changed rows, for both the store and the module cache.
-
-        It may be called from any thread.
-        """
-        self._core.rows.watchers += (on_change,)
-
-    def unwatch(self, on_change: Callable[[Iterable[FileKey]], None]) -> None:
-        """Stop calling `on_change`."""
-        self._core.rows.watchers = tuple(other for other in self._core.rows.watchers if other != on_change)
 
     def proven_page(self, after: FileKey | None, *, in_module_cache: bool) -> tuple[list[StoredFile], FileKey | None]:
         """Return the next page of files that have a proof, from either the store or the module cache.

@@ -59,7 +59,12 @@ class MeshNode(ZipNode):
         self._coordinator = Coordinator(
             self.roles, self.links, self.context, self.home, self.providers, self.advertiser, self.leaves
         )
-        self.candidates = Candidates(machine.id, needs_no_dial=self._coordinator.needs_no_dial, entropy=rng)
+        self.candidates = Candidates(
+            machine.id,
+            needs_no_dial=self._coordinator.needs_no_dial,
+            is_on_local_subnet=lambda _host: True,
+            entropy=rng,
+        )
         self._attempts: dict[str, list[DialAttempt]] = {}
         self._dial_at = now
         self._dial_backs: dict[str, int] = {}  # The call number of each peer's pending DialBack request.
@@ -152,7 +157,7 @@ class MeshNode(ZipNode):
     def _on_network_change(self, now: float) -> None:
         machine = self.member
         self._coordinator.on_network_changed((machine.endpoint,), machine.flags, now=now)
-        self.candidates.on_network_changed(frozenset(), lambda _host: True, now=now)
+        self.candidates.on_network_changed(frozenset(), now=now)
         for peer in machine.peers:
             self.candidates.add(Address(peer.host, peer.port), AddressSource.CONFIGURED, None, now=now)
         self.discovery_effort, self._is_dirty = DiscoveryEffort(announces=False, listens=False), True

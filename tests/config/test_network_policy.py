@@ -42,7 +42,7 @@ async def test_every_state_allows_what_the_manual_promises(autojump_clock, has_l
         return network.allows(Purpose.UPLOAD), network.allows(Purpose.TEAMMATE_COMMAND)
 
     told = [uploads()]
-    with network.watching(lambda: told.append(uploads())):
+    with network.on_change.subscribed(lambda: told.append(uploads())):
         for is_paused, detected, charge, reason in states:
             disk.reason = reason
             network.set_paused(is_paused)

@@ -36,7 +36,7 @@ class Inventory:
         self._stale: set[str] = set()
         self._changes = 0
         self._generation = store.generation
-        store.watch(self._on_rows_changed)
+        store.file_rows.on_change.append(self._on_rows_changed)
 
     @property
     def version(self) -> tuple[int, ...]:

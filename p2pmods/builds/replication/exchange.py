@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-import structlog
 import trio
 
 from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
@@ -52,8 +51,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_ATTEMPTS: Final = 3  # to read a teammate's log after one notice
-
-log = structlog.get_logger()
 
 
 class CatalogExchange:

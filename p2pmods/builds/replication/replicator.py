@@ -84,7 +84,7 @@ class Replicator:
         self._limits = limits
         self._private_changes = 0
         self._attempts: dict[bytes, _Attempts] = {}
-        planner.store.watch(self._on_rows_changed)
+        planner.store.file_rows.on_change.append(self._on_rows_changed)
 
     def _on_rows_changed(self, keys: Iterable[FileKey]) -> None:
         """Notice a version that may have been published here. The store calls this from any thread."""

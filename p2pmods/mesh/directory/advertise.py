@@ -79,7 +79,7 @@ class StoreAdvertiser:
         def changed(keys: Iterable[FileKey]) -> None:
             call_soon(token, self._mark_dirty, tuple(keys))
 
-        self._store.watch(changed)
+        self._store.file_rows.on_change.append(changed)
         try:
             task_status.started()
             while True:
@@ -91,7 +91,7 @@ class StoreAdvertiser:
                 await trio.sleep(BATCH_DELAY)
                 await self._offer_changed()
         finally:
-            self._store.unwatch(changed)
+            self._store.file_rows.on_change.remove(changed)
             self._needs_full_scan = True  # Changes go unreported until the next run, so that run must start over.
 
     def expect_from_home(self, key: FileKey) -> None:

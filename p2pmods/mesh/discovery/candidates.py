@@ -106,13 +106,20 @@ class Candidates:
     monotonic clock.
     """
 
-    def __init__(self, node_id: str, *, needs_no_dial: Callable[[str], bool], entropy: Entropy) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        *,
+        needs_no_dial: Callable[[str], bool],
+        is_on_local_subnet: Callable[[str], bool],
+        entropy: Entropy,
+    ) -> None:
         self._own_id = node_id
         self._needs_no_dial = needs_no_dial
         self._entropy = entropy
         self._entries: dict[DialAttempt, _Entry] = {}
         self._own_addresses: set[Address] = set()
-        self._is_on_local_subnet: Callable[[str], bool] = lambda _: False
+        self._is_on_local_subnet = is_on_local_subnet
         self._last_start = -math.inf
         self._recheck_at = -math.inf  # All addresses that need no dial share this time, to wake the node only once.
         self.effort = DiscoveryEffort()
@@ -207,19 +214,16 @@ class Candidates:
     def _count_from(self, source: AddressSource) -> int:
         return sum(entry.source is source for entry in self._entries.values())
 
-    def on_network_changed(
-        self, own: frozenset[Address], is_on_local_subnet: Callable[[str], bool], *, now: float
-    ) -> None:
+    def on_network_changed(self, own: frozenset[Address], *, now: float) -> None:
         """Reset all failures after a network change or a resume from sleep.
 
         `own` has this machine's new addresses.
         """
         self._own_addresses = set(own)
-        self._is_on_local_subnet = is_on_local_subnet
         self._network_changed_at = now
         self._reachable.clear()
         for entry in self._entries.values():
-            entry.is_on_local_subnet = is_on_local_subnet(entry.address.host)
+            entry.is_on_local_subnet = self._is_on_local_subnet(entry.address.host)
             entry.failures = 0
             entry.due = min(entry.due, now)
 

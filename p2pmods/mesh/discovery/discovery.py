@@ -106,10 +106,12 @@ class Discovery:
         self._dial = dial
         self._needs_no_dial = needs_no_dial
         self._sources = sources
-        self._candidates = Candidates(node_id, needs_no_dial=needs_no_dial, entropy=entropy)
+        self._local_addresses: LocalAddresses | None = None
+        self._candidates = Candidates(
+            node_id, needs_no_dial=needs_no_dial, is_on_local_subnet=self._is_on_local_subnet, entropy=entropy
+        )
         self._wake = trio.Event()
         self._network_changed = trio.Event()
-        self._local_addresses: LocalAddresses | None = None
         remembered = sources.remembered.read() if sources.remembered else ()
         self._remembered = {member.node_id: member for member in remembered}
         self._met: BoundedDict[str, tuple[Endpoint, ...]] = BoundedDict(MAX_MEMBERS)  # oldest first
@@ -147,14 +149,17 @@ class Discovery:
         )
         return any(map(self._candidates.leads_to_member, resolved)) or any(map(self._needs_no_dial, nodes))
 
+    def _is_on_local_subnet(self, host: str) -> bool:
+        return self._local_addresses is not None and self._local_addresses.is_on_local_subnet(host)
+
     def on_network_changed(self, local_addresses: LocalAddresses) -> None:
         """Adopt this node's new addresses, and retry every candidate. Call this after a resume from sleep too."""
+        self._local_addresses = local_addresses
         own = frozenset(Address(host, local_addresses.port) for host in local_addresses.announced)
         now = trio.current_time()
-        self._candidates.on_network_changed(own, local_addresses.is_on_local_subnet, now=now)
+        self._candidates.on_network_changed(own, now=now)
         self._add_permanent(now)
         self._wake.set()
-        self._local_addresses = local_addresses
         self._network_changed.set()
         self._network_changed = trio.Event()
 

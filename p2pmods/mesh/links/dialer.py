@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import trio
 
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.connection import Link
     from p2pmods.protocol.identity.records import Endpoint
 
-log = structlog.get_logger()
 
 OpenLink = Callable[["Endpoint", "str | None"], "Awaitable[Link]"]
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, Self
 
-import structlog
 import trio
 
 from p2pmods.base.errors import P2pmodsError, StoreError
@@ -47,9 +46,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.transfer.limits import UploadLimits
-
-
-log = structlog.get_logger()
 
 
 class OpenFile:

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import trio
 
 from p2pmods.base.concurrency.supervision import log_internal_error, open_tasks, supervised
@@ -49,8 +48,6 @@ mirror mosaic moss nectar nutmeg oasis ocean olive onyx opal orbit orchid otter 
 pollen poppy prairie prism quartz rabbit rain raven reed river robin rocket saffron sage salmon sand silver sparrow
 spruce sunset swan tiger timber topaz tulip tundra turtle valley velvet violet walnut willow winter wren zebra
 """
-
-log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)

@@ -328,11 +328,8 @@ class Prover:
                 with suppress(trio.RunFinishedError):
                     token.run_sync_soon(self.wake, idempotent=True)
 
-        self._store.watch(on_rows_changed)
-        try:
+        with self._store.file_rows.on_change.subscribed(on_rows_changed):
             await self._run_rounds()
-        finally:
-            self._store.unwatch(on_rows_changed)
 
     async def _run_rounds(self) -> None:
         while True:

@@ -102,13 +102,10 @@ class BucketWriter:
 
     async def run(self) -> None:
         """Upload until canceled."""
-        self._store.watch(self._on_rows_changed)
-        try:
+        with self._store.file_rows.on_change.subscribed(self._on_rows_changed):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._count_queue)
                 await self._run_passes()
-        finally:
-            self._store.unwatch(self._on_rows_changed)
 
     async def finish(self) -> None:
         """Give the queue a little time to drain before the node stops, because its disk may not outlive it."""

@@ -52,9 +52,9 @@ class BucketQueue:
     Until `select_bucket` has been called on an index, its queue is empty.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, *, includes_unproven: bool) -> None:
         self._database = database
-        self.includes_unproven = False  # true if private modules are uploaded, since they have no proof
+        self.includes_unproven = includes_unproven  # true if private modules are uploaded, since they have no proof
 
     def select_bucket(self, url: str, bucket_id: bytes | None = None) -> bool:
         """Queue all files and return True if the earlier uploads went to another bucket. None matches any ID."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.index.database import CREATE_DELTAS_TABLE, CorruptIndex, Database, Row, decoding, row_checksum
 from p2pmods.store.trust.evidence import Delta, SourceKind
@@ -96,7 +97,7 @@ class FileRows:
         self._recent: dict[FileKey, StoredFile | None] = {}
         self._recent_as_of = -1
         # Called after each write, in the writing thread.
-        self.watchers: tuple[Callable[[Iterable[FileKey]], None], ...] = ()
+        self.on_change: Listeners[[Iterable[FileKey]]] = Listeners()
 
     def get(self, key: FileKey, *, in_module_cache: bool = False, is_scan: bool = False) -> StoredFile | None:
         """Return the row of `key`. Set `is_scan` when reading many rows, so that they do not stay in memory."""
@@ -184,23 +185,17 @@ class FileRows:
 
     def put(self, stored: StoredFile) -> None:
         self._database.write(lambda connection: put_row(connection, stored))
-        self._notify([stored.key])
+        self.on_change.notify([stored.key])
 
     def put_many(self, stored: Iterable[StoredFile], *, changed: Collection[FileKey] = ()) -> None:
         """Write many rows in one transaction.
 
-        Only the keys in `changed` are passed to `watchers`, because no listener cares about new rows that are not
+        Only the keys in `changed` are passed to `on_change`, because no listener cares about new rows that are not
         verified yet.
         """
         rows = [_encode_row(item) for item in stored]
         self._database.write(lambda connection: connection.executemany(_UPSERT, rows))
-        self._notify(changed)
-
-    def _notify(self, keys: Iterable[FileKey]) -> None:
-        if watchers := self.watchers:
-            changed = tuple(keys)
-            for watcher in watchers:
-                watcher(changed)
+        self.on_change.notify(tuple(changed))
 
     def update(
         self, key: FileKey, change: Callable[[StoredFile], StoredFile], *, in_module_cache: bool = False
@@ -220,7 +215,7 @@ class FileRows:
 
         after = self._database.write(work)
         if after is not None:
-            self._notify([key])
+            self.on_change.notify([key])
         return after
 
     def update_fingerprints(self, changes: Iterable[tuple[StoredFile, StoredFile]]) -> None:
@@ -244,7 +239,7 @@ class FileRows:
         keys = [(s.key.module.path, s.key.module.version, s.key.kind.value, int(s.in_module_cache)) for s in stored]
         sql = f"DELETE FROM files{_WHERE_KEY} AND place = ?"  # noqa: S608 (constants only)
         self._database.write(lambda connection: connection.executemany(sql, keys))
-        self._notify([item.key for item in stored])
+        self.on_change.notify([item.key for item in stored])
 
     def forget_module_cache(self, batch: int) -> None:
         """Delete all rows of the module cache, `batch` rows per transaction."""

@@ -26,8 +26,8 @@ class RegistryHome:
         self.home, self.now = home, 1_800_000_000.0
         self.projects = self.restart()
 
-    def restart(self, **limits):
-        self.projects = Projects(self.home, lambda: self.now, ProjectLimits(**limits))
+    def restart(self, *, is_followed=False, **limits):
+        self.projects = Projects(self.home, lambda: self.now, ProjectLimits(**limits), is_followed=is_followed)
         return self.projects
 
     def path(self, name):
@@ -126,8 +126,7 @@ def test_toolchain_is_needed_for_each_platform_of_the_team(machine):
 
 
 def test_deleted_directories_displace_no_project(machine):
-    projects = machine.restart(max_projects=2)
-    projects.is_followed = True
+    projects = machine.restart(max_projects=2, is_followed=True)
     for name in ("old", "new"):
         projects.use(machine.path(name), PLAIN)
         projects.update(machine.path(name), NEEDS)

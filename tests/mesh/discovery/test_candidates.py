@@ -31,8 +31,14 @@ class Table(Candidates):
 
     def __init__(self) -> None:
         self.members: set[str] = set()
-        super().__init__(ANN, needs_no_dial=self.members.__contains__, entropy=random.Random(1))
-        self.on_network_changed(frozenset({at("10.0.0.1:4000")}), lambda host: host.startswith("10."), now=0.0)
+        self.subnet = "10."
+        super().__init__(
+            ANN,
+            needs_no_dial=self.members.__contains__,
+            is_on_local_subnet=lambda host: host.startswith(self.subnet),
+            entropy=random.Random(1),
+        )
+        self.on_network_changed(frozenset({at("10.0.0.1:4000")}), now=0.0)
 
     def hint(
         self, text: str, node_id: str | None = BOB, origin: AddressSource = AddressSource.MDNS, *, now: float = 0.0
@@ -167,7 +173,7 @@ def test_own_addresses_are_never_dialed() -> None:
     table.hint("10.0.0.2:4000", ANN)
     table.hint("10.0.0.1:4000", None, AddressSource.CONFIGURED)
     assert len(table) == 0
-    table.on_network_changed(frozenset({NEAR}), lambda _: True, now=0)
+    table.on_network_changed(frozenset({NEAR}), now=0)
     table.hint("10.0.0.2:4000", BOB)
     assert table.starts() == []
 
@@ -188,7 +194,8 @@ def test_network_change_resets_failures() -> None:
     assert attempt is not None
     table.failed(attempt, now=0)
     table.hint("10.0.0.2:1", EVE, now=0.5)
-    table.on_network_changed(frozenset(), lambda host: host == FAR.host, now=0.5)
+    table.subnet = FAR.host
+    table.on_network_changed(frozenset(), now=0.5)
     assert [host for _, host in table.starts(since=0.5)] == [FAR.host, "10.0.0.2"]
 
 

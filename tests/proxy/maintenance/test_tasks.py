@@ -64,7 +64,7 @@ async def test_disabled_module_cache_is_removed_from_the_index(tmp_path: Path) -
     store.scanner(cache).scan()
     sender, changes = trio.open_memory_channel[tuple[FileKey, ...]](1)
     token = trio.lowlevel.current_trio_token()
-    store.watch(lambda keys: token.run_sync_soon(sender.send_nowait, tuple(keys)))
+    store.file_rows.on_change.append(lambda keys: token.run_sync_soon(sender.send_nowait, tuple(keys)))
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     async with trio.open_nursery() as nursery:
         await nursery.start(tasks.Maintenance(store, None, idle, idle, MaintenanceLimits()).run)
