@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
 
-__all__ = ["Mesh", "MeshContext", "MeshStart"]
-
 
 class RelayDownloads(Protocol):
     """Downloads the files that a mesh relays. See `ZipRelay`."""
@@ -158,7 +156,7 @@ class Mesh:
             self.links,
             membership,
             self._coordinator,
-            is_local_or_internal=self._is_local_or_internal,
+            is_local_or_internal=lambda host: self.local_addresses.is_local_or_internal(host),
             on_notice=self._on_notice,
             on_director_unresponsive=self._on_director_unresponsive,
         )
@@ -343,9 +341,6 @@ class Mesh:
         return any(
             self.local_addresses.is_on_local_subnet(endpoint.host) for endpoint in self.records.addresses(node)
         )
-
-    def _is_local_or_internal(self, host: str) -> bool:
-        return self.local_addresses.is_local_or_internal(host)
 
     def is_team_or_lan_peer(self, node: str) -> bool:
         """Return whether `node` is a teammate or is on this machine's network.

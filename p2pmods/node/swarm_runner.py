@@ -19,8 +19,9 @@ from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.joined_swarms import Memberships, read_memberships
 from p2pmods.config.load import has_custom_sumdb
+from p2pmods.mesh.builders import MeshContext, MeshStart
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
-from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart, RelayDownloads
+from p2pmods.mesh.mesh import Mesh, RelayDownloads
 from p2pmods.mesh.upload_rate import UploadRateLimiter
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,

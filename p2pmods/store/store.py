@@ -317,6 +317,15 @@ class Store:
             raise StoreChanged(f"{stored.key} has changed since it was verified")
         return descriptor
 
+    def read_file(self, stored: StoredFile) -> bytes:
+        descriptor = self.open_file(stored)
+        try:
+            return fs.pread(descriptor, 0, stored.size)
+        except OSError as error:
+            raise fs.store_error("read", stored.path, error) from error
+        finally:
+            os.close(descriptor)
+
     def signed_h1(self, key: FileKey) -> str | None:
         """Return the file's hash in the version's accepted manifest, or else in that of its copy, if trusted."""
         found = (files.read(key.module) for files in (self.manifests, self.copied_manifests))
@@ -325,10 +334,8 @@ class Store:
 
     def is_still_trusted(self, stored: StoredFile) -> bool:
         """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
-        return (
-            not stored.evidence
-            or evidence_strength(stored.evidence, self._core.signers(), stored.key.module.path) > 0
-        )
+        signers = self._core.signers()
+        return not stored.evidence or evidence_strength(stored.evidence, signers, stored.key.module.path) > 0
 
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -134,25 +135,19 @@ async def retry_while_busy(
     raise PeerError(node, "too busy uploading to other peers")
 
 
+@dataclass(eq=False)
 class PieceClient:
     """Downloads objects in pieces. `ban` is called for each peer that sends bad data."""
 
-    def __init__(
-        self,
-        links: Links,
-        piece_sources: PieceSources,
-        records: NodeRecords,
-        entropy: Entropy,
-        ban: Callable[[str], None],
-        limits: DownloadLimits,
-    ) -> None:
-        self.limits = limits
-        self.links = links
-        self.piece_sources = piece_sources
-        self.records = records
+    links: Links
+    piece_sources: PieceSources
+    records: NodeRecords
+    entropy: Entropy
+    ban: Callable[[str], None]
+    limits: DownloadLimits
+
+    def __post_init__(self) -> None:
         self.by_peer = ByteCounts()
-        self.entropy = entropy
-        self.ban = ban
         self._running: dict[tuple[ZipName, bytes | None], _PieceTransfer] = {}  # by object and required signer
 
     async def download(

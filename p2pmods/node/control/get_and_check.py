@@ -7,6 +7,7 @@ database.
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -33,37 +34,27 @@ if TYPE_CHECKING:
 MAX_LOOKUPS: Final = 16  # concurrent requests for checksum records
 
 
+@dataclass(eq=False)
 class FileCommands:
     """The node's side of `p2pmods get` and `p2pmods check`.
 
     `needs_block_check` reports whether the upstream must be asked before a cached file may be served.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        local_files: LocalFiles,
-        prover: Prover,
-        sumdb: SumdbClient,
-        failures: RecentFailures,
-        mesh_commands: MeshCommands,
-        *,
-        needs_block_check: Callable[[FileKey], bool],
-    ) -> None:
-        self._store = store
-        self._local_files = local_files
-        self._prover = prover
-        self._sumdb = sumdb
-        self._failures = failures
-        self._mesh_commands = mesh_commands
-        self._needs_block_check = needs_block_check
+    store: Store
+    local_files: LocalFiles
+    prover: Prover
+    sumdb: SumdbClient
+    failures: RecentFailures
+    mesh_commands: MeshCommands
+    needs_block_check: Callable[[FileKey], bool]
 
     async def prove(self, modules: Sequence[ModuleVersion], timeout: float) -> ProveReport:
         """Wait up to `timeout` seconds for the versions to be verified, and report how many files are not.
 
         The count is None if the checksum database is disabled or the store cannot be read.
         """
-        if self._sumdb.statistics().state == "off":
+        if self.sumdb.statistics().state == "off":
             return {"unproven": None}
         deadline = trio.current_time() + timeout
         limiter = trio.CapacityLimiter(MAX_LOOKUPS)
@@ -74,7 +65,7 @@ class FileCommands:
                 async with trio.open_nursery() as nursery:
                     for module in lacking:
                         nursery.start_soon(self._look_up, module, limiter)
-            unproven = await self._prover.prove_all(modules, timeout=max(0, deadline - trio.current_time()))
+            unproven = await self.prover.prove_all(modules, timeout=max(0, deadline - trio.current_time()))
             return {"unproven": max(unproven, len(await self._without_record(modules)))}
         except StoreError:
             return {"unproven": None}
@@ -85,32 +76,32 @@ class FileCommands:
         for module in modules:
             await trio.lowlevel.checkpoint()
             keys = [FileKey(module, FileKind.MOD), FileKey(module, FileKind.ZIP)]
-            needs_record = self._prover.needs_proof(keys[0]) and self._sumdb.cached_proof(module) is None
-            if needs_record and any(map(self._local_files.has_usable, keys)):
+            needs_record = self.prover.needs_proof(keys[0]) and self.sumdb.cached_proof(module) is None
+            if needs_record and any(map(self.local_files.has_usable, keys)):
                 lacking.append(module)
         return lacking
 
     async def _look_up(self, module: ModuleVersion, limiter: trio.CapacityLimiter) -> None:
         async with limiter:
             with suppress(SourceError, SumdbError, StoreError):
-                await self._prover.start(module).wait()
+                await self.prover.start(module).wait()
 
     async def wait_proven(self, keys: Collection[FileKey], timeout: float) -> set[FileKey]:
         """Wait up to `timeout` seconds for the files to be verified, and return those that are."""
         modules = list(dict.fromkeys(key.module for key in keys))
         try:
-            await self._prover.prove_all(modules, timeout=timeout)
+            await self.prover.prove_all(modules, timeout=timeout)
             return await trio.to_thread.run_sync(self._filter_proven, keys)
         except StoreError:
             return set()
 
     def filter_mismatched(self, hashes: Mapping[FileKey, str]) -> list[FileKey]:
         """Return the files whose hash is not the one in their checksum record, if that is cached."""
-        records = self._prover.cached_hashes
+        records = self.prover.cached_hashes
         return [key for key, h1 in hashes.items() if any(expected.h1 != h1 for expected in records(key))]
 
     def _filter_proven(self, keys: Iterable[FileKey]) -> set[FileKey]:
-        return {key for key in keys if any(file.proven for file in self._store.indexed_copies(key))}
+        return {key for key in keys if any(file.proven for file in self.store.indexed_copies(key))}
 
     async def count_cached_as_served(
         self, files: Sequence[Any], accept: Callable[[FetchResult], bool]
@@ -123,9 +114,9 @@ class FileCommands:
         remaining, cached = await trio.to_thread.run_sync(self._count_cached_as_served, files, accept)
         for stored in cached:
             await trio.lowlevel.checkpoint()
-            self._failures.record_success(str(stored.key))
+            self.failures.record_success(str(stored.key))
             if stored.source.kind is SourceKind.PEER:
-                self._prover.store_record(stored.key)
+                self.prover.store_record(stored.key)
         return [stored.key for stored in cached], remaining
 
     def _count_cached_as_served(
@@ -135,9 +126,9 @@ class FileCommands:
         cached: list[StoredFile] = []
         for item in files:
             key = parse_file_key(item)
-            stored = None if key is None else final_file_nowait(self._store, key)
-            if stored is not None and not self._needs_block_check(stored.key) and accept(_fetch_result(stored)):
-                self._store.count_served(SourceKind.STORE, stored.size)
+            stored = None if key is None else final_file_nowait(self.store, key)
+            if stored is not None and not self.needs_block_check(stored.key) and accept(_fetch_result(stored)):
+                self.store.count_served(SourceKind.STORE, stored.size)
                 cached.append(stored)
             else:
                 remaining.append((item, key))
@@ -151,10 +142,10 @@ class FileCommands:
         Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
         file's hash in the client's go.sum. `toolchain` is only copied into the report.
         """
-        report, wanted = await trio.to_thread.run_sync(locate_locally, self._local_files, items, listed_h1)
-        found = await self._mesh_commands.locate(wanted)
+        report, wanted = await trio.to_thread.run_sync(locate_locally, self.local_files, items, listed_h1)
+        found = await self.mesh_commands.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
-        found |= await self._mesh_commands.locate_by_hash(hashes)
+        found |= await self.mesh_commands.locate_by_hash(hashes)
         peer, nowhere = await trio.to_thread.run_sync(_split_by_holders, report["nowhere"], found)
         return {**report, "peer": peer, "nowhere": nowhere, "toolchain": toolchain}
 

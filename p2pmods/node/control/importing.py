@@ -135,39 +135,28 @@ class DirectorySumdb:
         return sink.getvalue()
 
 
+@dataclass(eq=False)
 class Importer:
     """Imports files from a directory into the store, with the same checks as for files from a peer."""
 
-    def __init__(
-        self,
-        store: Store,
-        ingester: Ingester,
-        prover: Prover,
-        sumdb: SumdbClient,
-        manifests: ManifestVerifier,
-        write_behind: WriteBehind,
-        *,
-        publisher: Publisher,
-        privacy: Privacy,
-    ) -> None:
-        self._publisher = publisher
-        self._privacy = privacy
-        self._store = store
-        self._ingester = ingester
-        self._prover = prover
-        self._sumdb = sumdb
-        self._manifests = manifests
-        self._write_behind = write_behind
+    store: Store
+    ingester: Ingester
+    prover: Prover
+    sumdb: SumdbClient
+    manifests: ManifestVerifier
+    write_behind: WriteBehind
+    publisher: Publisher
+    privacy: Privacy
 
     async def plan(self, job: ImportJob, keys: Sequence[FileKey]) -> ImportPlanReport:
         """Verify the checksum records that the directory has so far, and return what else it must contain."""
         database = DirectorySumdb(job.directory.as_uri())
-        log = RemoteLog(self._sumdb.name, database)
-        missing = [key for key in keys if not self._refusal(key) and not final_file_nowait(self._store, key)]
-        for module in {key.module for key in missing if self._prover.needs_proof(key)}:
+        log = RemoteLog(self.sumdb.name, database)
+        missing = [key for key in keys if not self._refusal(key) and not final_file_nowait(self.store, key)]
+        for module in {key.module for key in missing if self.prover.needs_proof(key)}:
             with suppress(SourceError, SumdbError):
-                await self._sumdb.prove_from(module, log)
-        private = {key.module for key in missing if not self._privacy.may_ask_sumdb(key.module.path)}
+                await self.sumdb.prove_from(module, log)
+        private = {key.module for key in missing if not self.privacy.may_ask_sumdb(key.module.path)}
         return {
             "files": [str(key) for key in keys if key in missing or key.module in private],
             "private": [str(key) for key in keys if key.module in private],
@@ -179,7 +168,7 @@ class Importer:
         by_module: dict[ModuleVersion, list[FileKey]] = {}
         for key in sorted(keys, key=lambda key: _IMPORT_ORDER.index(key.kind)):
             by_module.setdefault(key.module, []).append(key)
-        log = RemoteLog(self._sumdb.name, DirectorySumdb(job.directory.as_uri()))
+        log = RemoteLog(self.sumdb.name, DirectorySumdb(job.directory.as_uri()))
         limiter = trio.CapacityLimiter(MAX_CONCURRENT_MODULES)
         results: list[ImportResult] = []
 
@@ -191,13 +180,13 @@ class Importer:
         async with trio.open_nursery() as nursery:
             for module, module_keys in by_module.items():
                 nursery.start_soon(import_one, module, module_keys)
-        await self._write_behind.wait_empty()
+        await self.write_behind.wait_empty()
         confirmed = await trio.to_thread.run_sync(lambda: list(map(self._confirm_stored, results)))
         stored = (
             result.key for result in confirmed if result.outcome in (ImportOutcome.IMPORTED, ImportOutcome.HELD)
         )
         zips = [key.module for key in stored if key.kind is FileKind.ZIP]
-        await trio.to_thread.run_sync(self._store.file_rows.record_imports, zips)
+        await trio.to_thread.run_sync(self.store.file_rows.record_imports, zips)
         return confirmed
 
     async def _import_module(
@@ -205,13 +194,13 @@ class Importer:
     ) -> list[ImportResult]:
         refused = [result for key in keys if (result := self._refusal(key))]
         keys = [key for key in keys if all(key != result.key for result in refused)]
-        missing = [key for key in keys if not final_file_nowait(self._store, key)]
+        missing = [key for key in keys if not final_file_nowait(self.store, key)]
         try:
             if await self._may_publish(job, module, keys):
                 return refused + await self._publish(job, module, keys)
         except (SourceError, StoreError, MalformedData, ZipRefused, NotPublishable, VersionConflict) as error:
             return refused + [ImportResult(key, ImportOutcome.REFUSED, reason=_reason(error)) for key in keys]
-        failure = await self._look_up(module, log) if any(map(self._prover.needs_proof, missing)) else ""
+        failure = await self._look_up(module, log) if any(map(self.prover.needs_proof, missing)) else ""
         held = [ImportResult(key, ImportOutcome.HELD) for key in keys if key not in missing]
         imported = [
             await self._import_file(job, key, failure)
@@ -223,14 +212,14 @@ class Importer:
     async def _look_up(self, module: ModuleVersion, log: RemoteLog) -> str:
         """Get the version's record from `log` or the checksum database. If that gives no answer, return why."""
         with suppress(SourceError, SumdbError):
-            await self._sumdb.prove_from(module, log)
-        if self._sumdb.cached_proof(module) is not None:
+            await self.sumdb.prove_from(module, log)
+        if self.sumdb.cached_proof(module) is not None:
             return ""
         cause = "timed out"
         with timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT):
             try:
                 with suppress(NotFound):
-                    await self._prover.start(module).wait()
+                    await self.prover.start(module).wait()
             except (SourceError, SumdbError, StoreError) as error:
                 cause = _reason(error)
             else:
@@ -239,14 +228,14 @@ class Importer:
 
     def _refusal(self, key: FileKey) -> ImportResult | None:
         """Return the result for a blocked file. A denied version's metadata is not blocked, only its zip."""
-        mark = self._store.refusal(key)
+        mark = self.store.refusal(key)
         return None if mark is None else ImportResult(key, ImportOutcome.REFUSED, reason=str(mark))
 
     async def _may_publish(self, job: ImportJob, module: ModuleVersion, keys: list[FileKey]) -> bool:
         """Report whether this is a complete private version that only the user's trust can admit."""
         return (
             job.trusts_private
-            and not self._privacy.may_ask_sumdb(module.path)
+            and not self.privacy.may_ask_sumdb(module.path)
             and {FileKind.MOD, FileKind.ZIP} <= {key.kind for key in keys}
             and await self._signed_hash(job, FileKey(module, FileKind.ZIP)) is None
         )
@@ -257,10 +246,10 @@ class Importer:
             name = FileKey(module, FileKind.INFO).url_path
             info = version_and_time(parse_info(await job.read_optional(name, ResourceKind.INFO)))
         await job.read(FileKey(module, FileKind.MOD), mod)
-        content = self._store.temp()
+        content = self.store.temp()
         try:
             await job.read(FileKey(module, FileKind.ZIP), content)
-            published = await self._publisher.adopt(module, content, mod.getvalue(), info, job.source)
+            published = await self.publisher.adopt(module, content, mod.getvalue(), info, job.source)
         finally:
             content.discard()
         return [
@@ -274,10 +263,10 @@ class Importer:
         versions.
         """
         mod = FileKey(module, FileKind.MOD)
-        return self._write_behind.get(mod) is not None or bool(self._store.indexed_copies(mod))
+        return self.write_behind.get(mod) is not None or bool(self.store.indexed_copies(mod))
 
     async def _import_file(self, job: ImportJob, key: FileKey, lookup_failure: str) -> ImportResult:
-        spool = Spool(self._store.temp)
+        spool = Spool(self.store.temp)
         source = Source(SourceKind.IMPORT, job.source, time.time())
         try:
             await job.read(key, spool)
@@ -291,23 +280,23 @@ class Importer:
         content = spool.content()
         if key.kind is FileKind.INFO:
             info = format_info(version_and_time(parse_info(spool.read(0, spool.size))))
-            await self._ingester.ingest_metadata(key, info, source)
+            await self.ingester.ingest_metadata(key, info, source)
             return ImportOutcome.IMPORTED
-        if is_toolchain(key.module.path) or self._prover.cached_hashes(key):
+        if is_toolchain(key.module.path) or self.prover.cached_hashes(key):
             if key.kind is FileKind.ZIP:
-                await self._ingester.ingest_zip(key, content, source)
+                await self.ingester.ingest_zip(key, content, source)
             else:
-                await self._ingester.ingest_metadata(key, spool.read(0, spool.size), source)
+                await self.ingester.ingest_metadata(key, spool.read(0, spool.size), source)
                 spool.discard()
             return ImportOutcome.IMPORTED
-        expected_hash = None if self._prover.needs_proof(key) else await self._signed_hash(job, key)
+        expected_hash = None if self.prover.needs_proof(key) else await self._signed_hash(job, key)
         if expected_hash is not None:
-            await self._ingester.ingest_signed(key, content, source, expected_hash)
+            await self.ingester.ingest_signed(key, content, source, expected_hash)
             return ImportOutcome.IMPORTED
-        result = await self._ingester.ingest_pinned(key, content, source)
-        if result.h1 is None or not self._store.pinned.has(key, result.h1):
-            raise StoreError(self._store.check_disk() or "failed to write it to disk")
-        self._store.pinned.mark_expendable(key, result.h1)
+        result = await self.ingester.ingest_pinned(key, content, source)
+        if result.h1 is None or not self.store.pinned.has(key, result.h1):
+            raise StoreError(self.store.check_disk() or "failed to write it to disk")
+        self.store.pinned.mark_expendable(key, result.h1)
         return ImportOutcome.PINNED
 
     async def _signed_hash(self, job: ImportJob, key: FileKey) -> ExpectedHash | None:
@@ -317,16 +306,16 @@ class Importer:
         except MalformedData:
             return None
         h1 = signed.manifest.h1(key.kind)
-        if h1 is None or not await self._manifests.import_manifest(signed):
+        if h1 is None or not await self.manifests.import_manifest(signed):
             return None
         return ExpectedHash(h1, Signed(tuple(sorted(signed.signatures))))
 
     def _confirm_stored(self, result: ImportResult) -> ImportResult:
         """Turn the result into a refusal if the file was accepted but did not reach the disk. Blocks briefly."""
-        if result.outcome is not ImportOutcome.IMPORTED or self._store.indexed_copies(result.key):
+        if result.outcome is not ImportOutcome.IMPORTED or self.store.indexed_copies(result.key):
             return result
         return ImportResult(
-            result.key, ImportOutcome.REFUSED, reason=self._store.check_disk() or "failed to write it to disk"
+            result.key, ImportOutcome.REFUSED, reason=self.store.check_disk() or "failed to write it to disk"
         )
 
 

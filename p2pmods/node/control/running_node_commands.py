@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -18,72 +19,31 @@ from p2pmods.node.control.store_reports import private_files
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from p2pmods.base.reports.dashboard import LiveReport
     from p2pmods.base.reports.mesh import OfferedReport
-    from p2pmods.base.reports.modules import CooldownReport
     from p2pmods.base.reports.sessions import CommandReport
-    from p2pmods.base.reports.status import StatusReport
-    from p2pmods.builds.projects.reports import ProjectReports
-    from p2pmods.config import Config
-    from p2pmods.config.privacy import Privacy
-    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.node.control.mesh_commands import MeshCommands
-    from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.ingest.write_behind import WriteBehind
     from p2pmods.sources.sumdb_client.interface import SumdbClient
     from p2pmods.sources.upstream.goproxy_list import Upstream
-    from p2pmods.store.store import Store
 
 MAX_LISTED_DOWNLOADS: Final = 10  # downloads in progress that `live` lists, zips first
 
 
+@dataclass(eq=False, kw_only=True)
 class NodeCommands(StoreCommands):
     """A running node as commands see it. `StoreCommands` describes the arguments that it shares."""
 
-    def __init__(
-        self,
-        store: Store,
-        local_files: LocalFiles,
-        projects: ProjectReports,
-        *,
-        privacy: Privacy,
-        sumdb: SumdbClient,
-        upstream: Upstream,
-        write_behind: WriteBehind,
-        mesh_commands: MeshCommands,
-        is_scanned: Callable[[], bool],
-        build_status: Callable[[StoreCommands], StatusReport],
-        config: Config,
-        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]],
-        is_withheld: Callable[[str], bool],
-    ) -> None:
-        super().__init__(
-            store,
-            local_files,
-            projects,
-            privacy=privacy,
-            has_sumdb=sumdb.statistics().state != "off",
-            in_module_cache=local_files.in_module_cache,
-            is_scanned=is_scanned,
-            build_status=build_status,
-            upstream=lambda: upstream,
-            writes_to_bucket=config.writes_to_bucket,
-            bucket_url=config.bucket,
-            cooldown_report=cooldown_report,
-            is_withheld=is_withheld,
-        )
-        self._sumdb = sumdb
-        self._upstream = upstream
-        self._write_behind = write_behind
-        self.mesh_commands = mesh_commands
+    sumdb: SumdbClient
+    upstream_client: Upstream
+    write_behind: WriteBehind
+    mesh_commands: MeshCommands
 
     async def wait_written(self, timeout: float = math.inf) -> None:
         """Wait up to `timeout` seconds until all served files are in the store, where commands look for them."""
         with trio.move_on_after(timeout):
-            await self._write_behind.wait_empty()
+            await self.write_behind.wait_empty()
 
     def disk_error(self) -> str | None:
         """Return the reason why new files cannot be cached, if there is one. Blocks."""
@@ -91,9 +51,9 @@ class NodeCommands(StoreCommands):
 
     def outage(self) -> str:
         """Return a line that describes an upstream outage and the peers available, or "" if there is no outage."""
-        if self._upstream.state is not UpstreamState.UNREACHABLE:
+        if self.upstream_client.state is not UpstreamState.UNREACHABLE:
             return ""
-        if self._upstream.statistics().is_captive:
+        if self.upstream_client.statistics().is_captive:
             return "upstream unreachable: this network requires a browser login (captive portal)"
         count = self.mesh_commands.count_team_or_lan_peers()
         if not count:
@@ -102,7 +62,7 @@ class NodeCommands(StoreCommands):
 
     def live(self, commands: list[CommandReport]) -> LiveReport:
         """Return the fast-changing state for the dashboard. Nothing has to be counted, so it is cheap to poll."""
-        upstream = self._upstream.statistics()
+        upstream = self.upstream_client.statistics()
         fetching = sorted(upstream.fetching, key=lambda key: key.kind is not FileKind.ZIP)
         return {
             "mesh": self.mesh_commands.mesh(),
@@ -137,7 +97,7 @@ class NodeCommands(StoreCommands):
         return report
 
     def frozen(self) -> str | None:
-        return self._sumdb.name if self._sumdb.statistics().state == "frozen" else None
+        return self.sumdb.name if self.sumdb.statistics().state == "frozen" else None
 
     async def published_paths(self, private_paths: PathMatcher) -> list[str]:
         """Return the private module paths with a version published on this node, which may exist nowhere else."""

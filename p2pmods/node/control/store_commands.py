@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -32,6 +33,7 @@ async def _no_cooldown(_module: ModuleVersion) -> None:
     return None
 
 
+@dataclass(eq=False)
 class StoreCommands:
     """A store as commands see it, with or without a running node.
 
@@ -41,38 +43,23 @@ class StoreCommands:
     `PublicPaths` explains `is_withheld`.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        local_files: LocalFiles,
-        projects: ProjectReports,
-        *,
-        privacy: Privacy | None,
-        has_sumdb: bool,
-        in_module_cache: Callable[[], Usage | None],
-        is_scanned: Callable[[], bool],
-        build_status: Callable[[StoreCommands], StatusReport],
-        upstream: Callable[[], Upstream | None] = lambda: None,
-        writes_to_bucket: bool = False,
-        bucket_url: str | None = None,
-        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown,
-        is_withheld: Callable[[str], bool] = lambda _path: False,
-    ) -> None:
-        self.store = store
-        self.local_files = local_files
-        self.privacy = privacy
-        self._has_sumdb = has_sumdb
-        self._module_cache_usage = in_module_cache
-        self._build_status = build_status
-        self.is_scanned = is_scanned
-        self.projects = projects
+    store: Store
+    local_files: LocalFiles
+    projects: ProjectReports
+    privacy: Privacy | None
+    has_sumdb: bool
+    in_module_cache: Callable[[], Usage | None]
+    is_scanned: Callable[[], bool]
+    build_status: Callable[[StoreCommands], StatusReport]
+    upstream: Callable[[], Upstream | None] = lambda: None
+    writes_to_bucket: bool = False
+    bucket_url: str | None = None
+    cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown
+    is_withheld: Callable[[str], bool] = lambda _path: False
+
+    def __post_init__(self) -> None:
         self._project_threads = trio.CapacityLimiter(64)  # A blocked directory must not use up the store's threads.
         self.project_summary: ProjectsSummary | None = None  # as of the last `count_held`
-        self.upstream = upstream
-        self.writes_to_bucket = writes_to_bucket
-        self.bucket_url = bucket_url
-        self.cooldown_report = cooldown_report
-        self.is_withheld = is_withheld
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
 
@@ -100,7 +87,7 @@ class StoreCommands:
 
     def status(self) -> StatusReport:
         """Return `status --json`, except for `build_cache`, which has to be read in a thread."""
-        return self._build_status(self)
+        return self.build_status(self)
 
     def store_status(self, disk_limit: int | None) -> StatusReport:
         """Return the status as far as the store alone can tell it. `disk_limit` is in bytes."""
@@ -118,7 +105,7 @@ class StoreCommands:
     def _in_module_cache(self) -> Usage | None:
         """Return the usage of the files that only Go's module cache has, or None until it has been scanned."""
         try:
-            return self._module_cache_usage() if self.is_scanned() else None
+            return self.in_module_cache() if self.is_scanned() else None
         except StoreError:
             return None
 
@@ -135,7 +122,7 @@ class StoreCommands:
             return sum(
                 count
                 for path, count in counts.items()
-                if not self._has_sumdb or not (self.is_withheld(path) or self.is_unverifiable(path))
+                if not self.has_sumdb or not (self.is_withheld(path) or self.is_unverifiable(path))
             )
         except StoreError:
             return None

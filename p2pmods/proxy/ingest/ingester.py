@@ -25,7 +25,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -57,7 +56,6 @@ from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch
 from p2pmods.proxy.ingest.fetch_result import FetchResult
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.proxy.ingest.write_behind import result_from
-from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind, SumdbProof
 from p2pmods.store.trust.file_verification import (
@@ -235,21 +233,12 @@ class Ingester:
         """
         body, opener = None, None
         if stored.key.kind is not FileKind.ZIP and stored.size <= MAX_IN_MEMORY_METADATA:
-            body = self._read(stored)
+            body = self._store.read_file(stored)
         else:
             opener = partial(self._store.open_file, stored)
         return FetchResult(
             stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, body, opener
         )
-
-    def _read(self, stored: StoredFile) -> bytes:
-        descriptor = self._store.open_file(stored)
-        try:
-            return fs.pread(descriptor, 0, stored.size)
-        except OSError as error:
-            raise fs.store_error("read", stored.path, error) from error
-        finally:
-            os.close(descriptor)
 
     async def _admit_and_commit(
         self, checked: CheckedFile, source: Source, content: Content, h1: str | None = None

@@ -23,7 +23,6 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
-from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
@@ -212,17 +211,10 @@ class SharedFiles:
             return result.body
         for stored in self._store.indexed_copies(key):
             try:
-                return self._read(stored)
+                return self._store.read_file(stored)
             except (StoreError, OSError):
                 continue
         return None
-
-    def _read(self, stored: StoredFile) -> bytes:
-        descriptor = self._store.open_file(stored)
-        try:
-            return fs.pread(descriptor, 0, stored.size)
-        finally:
-            os.close(descriptor)
 
     def _is_proven(self, result: FetchResult) -> bool:
         """Return whether the file was verified when it was ingested, or by a proof that has arrived since."""

@@ -48,6 +48,7 @@ class ServedFiles:
         store: Any = SimpleNamespace(
             indexed_copies=lambda key: [file for file in self.stored if file.key == key],
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
+            read_file=lambda stored: stored.path.read_bytes(),
         )
         sumdb: Any = SimpleNamespace(
             limits=PeerFetchLimits(),
