@@ -1,5 +1,5 @@
-"""Enforce the architecture: layered imports without cycles, no I/O in the sans-I/O packages, and a file length
-limit.
+"""Enforce the architecture: layered imports without cycles, no I/O in the sans-I/O packages, objects that are
+complete when constructed, and a file length limit.
 """
 
 from __future__ import annotations
@@ -9,6 +9,9 @@ from functools import cache
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING
 
+import pytest
+
+from tests.late_binding import find_late_bindings
 from tests.product_source import MODULES, ROOT, outline_of, text_of
 
 if TYPE_CHECKING:
@@ -132,6 +135,35 @@ def test_sans_io_packages_import_no_io_modules() -> None:
         return is_in(importer, *SANS_IO) and imported.partition(".")[0] in IO_MODULES
 
     assert find_imports(imports_io) == []
+
+
+def test_objects_are_complete_when_they_are_constructed() -> None:
+    assert find_late_bindings({path.relative_to(ROOT).as_posix(): text_of(path) for path in MODULES}) == []
+
+
+@pytest.mark.parametrize(
+    ("method", "kinds"),
+    [
+        ("__init__(self): self.allows = lambda node: True", ["placeholder"]),
+        ("__init__(self): self.allows: Callable[[], bool] = self._allow_any", ["placeholder"]),
+        ("__init__(self): self.allows: Callable[[], bool] | None = None", ["placeholder"]),
+        ("__init__(self): self.allows: Callable[[], bool]", ["placeholder"]),
+        ("set_rules(self, rules: Callable[[], Rules]): self._rules = rules", ["setter"]),
+        ("set_rules(self, rules: Callable[[], Rules]): self._marks.rules = rules", ["setter"]),
+        ("connect(self, part: Part): self._part = part", ["setter"]),
+        ("attach(self, parts: Parts): self._part = parts", ["setter"]),
+        ("build_api(self): status.share, count = api.share, 0", ["builder"]),
+        ("__init__(self, links): links.owner = self", ["builder"]),
+        ("serve(self, mesh): mesh.relay.download = partial(download, mesh)", ["callback"]),
+        ("serve(self, mesh): mesh.on_seen = self.serve", ["callback"]),
+        ("__init__(self, allows: Callable[[], bool]): self._allows = allows", []),
+        ("build_api(self): links.on_seen.append(self._on_seen)", []),
+        ("run(self, part: Part): self._part = part", []),
+    ],
+)
+def test_each_kind_of_late_binding_is_found(method: str, kinds: list[str]) -> None:
+    source = f"class Part:\n  def __init__(self): self._part = None\n  def {method}"
+    assert [kind for kind, _, _ in find_late_bindings({"part.py": source})] == kinds
 
 
 def test_the_flawed_parts_of_the_cryptography_version_for_intel_macs_are_unused() -> None:
