@@ -85,7 +85,7 @@ class Laptop:
             self.projects.add(str(directory), BuildSettings(), Needs(), is_local=how == "local")
 
     def announced(self):
-        privacy = SimpleNamespace(shared=SharedPaths(swarms=self.teams), may_tell_peers=bool)
+        privacy = SimpleNamespace(shared=SharedPaths(swarms=self.teams), may_tell_peers=bool, honors=lambda *_: True)
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
         store = SimpleNamespace(file_rows=SimpleNamespace(published_files=list))
         extras = Extras(self.projects, self.used, privacy)
