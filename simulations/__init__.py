@@ -4,6 +4,7 @@
   are experiments on it.
 - `lab` runs real nodes.
 - `bench` measures performance, and `parity` compares behavior with the `go` command's.
+- `upstream_faults.py` makes the fake upstream misbehave, here and in the tests.
 
 Start with `virtual/network.py`.
 """

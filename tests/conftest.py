@@ -5,8 +5,10 @@ from __future__ import annotations
 import gc
 import os
 import re
+import secrets
 import shutil
 import signal
+import sys
 import time
 from pathlib import Path
 from random import Random
@@ -22,12 +24,15 @@ from p2pmods.base.concurrency import supervision
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery import network_watch
+from p2pmods.mesh.team import document_sync
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from tests.clocks import IdleClock
+from tests.polling import TIMEOUT
 from tests.world import World, limits_of, open_world
 
 if TYPE_CHECKING:
@@ -38,6 +43,16 @@ QUICK: Final = ("config", "go", "protocol", "test_architecture.py", "test_docs.p
 SLOW_FILE: Final = re.compile(rb"^pytestmark = (\[\s*)?pytest\.mark\.slow\b", re.MULTILINE)
 # These set limits without the `limits` marker.
 SHORT_TIMEOUTS: Final = ("base/httpd/", "sources/sumdb_client/", "sources/upstream/")
+
+
+def _rewrite_support_assertions() -> None:
+    """Make a failed assertion in a support module show its values, as one in a test does."""
+    paths = (path for path in TESTS.rglob("*.py") if not path.name.startswith(("test_", "conftest", "__")))
+    names = {".".join(path.relative_to(TESTS.parent).with_suffix("").parts) for path in paths}
+    pytest.register_assert_rewrite(*names - sys.modules.keys())
+
+
+_rewrite_support_assertions()
 
 
 @pytest.fixture
@@ -61,6 +76,31 @@ async def world(
 def no_prefetch(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable prefetching, so that nodes download only what a client requests."""
     monkeypatch.setattr(Prefetcher, "_resume", lambda _self, _plan: None)
+
+
+@pytest.fixture
+def mdns_tag(monkeypatch: pytest.MonkeyPatch) -> str:
+    """A new swarm's tag. It gets its own service type too, so that other tests cannot use up its rate limits."""
+    monkeypatch.setattr(mdns_module, "SERVICE", f"_t{secrets.token_hex(6)}._tcp.local.")
+    return secrets.token_hex(8)
+
+
+@pytest.fixture
+def no_contact_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Remove the minimum time that a node waits for contact with its team."""
+    monkeypatch.setattr(document_sync, "MIN_CONTACT_WAIT", 0.0)
+
+
+@pytest.fixture
+def wait_for_slow_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member saves the document and opens sockets before it responds, which takes seconds on a busy machine."""
+    monkeypatch.setattr(document_sync, "ROSTER_TIMEOUT", TIMEOUT)
+
+
+@pytest.fixture
+def reload_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make nodes see a change of config.toml at their next request."""
+    monkeypatch.setattr("p2pmods.base.system.file_watch.CHECK_INTERVAL", 0.0)
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ import os
 import shutil
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -14,7 +14,7 @@ from p2pmods.base.system import files
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 
 class Killed(BaseException):
@@ -60,3 +60,21 @@ def patch_target(step: str) -> tuple[object, str]:
     """
     others = {"open": (fs, "open_file"), "write": (files, "_write_at")} if os.name == "nt" else {}
     return others.get(step, (os, step))
+
+
+class Fault:
+    """Makes the `count`th call of `os.<step>` fail with the errno `number`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str, count: int, number: int) -> None:
+        self.hit = False
+        self._calls = 0
+        self._real: Callable[..., Any] = getattr(*patch_target(step))
+        self._count, self._number = count, number
+        monkeypatch.setattr(*patch_target(step), self)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        self._calls += 1
+        if self._calls == self._count:
+            self.hit = True
+            raise OSError(self._number, os.strerror(self._number))
+        return self._real(*args, **kwargs)

@@ -21,7 +21,7 @@ from p2pmods.protocol.identity.records import Endpoint, open_record
 from p2pmods.protocol.roles.messages import DialBack
 from p2pmods.protocol.wire.codec import decode, encode
 from tests.fuzz_requests import PATHS, TEXTS, VERSIONS
-from tests.test_protocol_docs import EXAMPLES, messages
+from tests.protocol.documented_messages import EXAMPLES, messages
 from tests.world import WIDGET
 
 if TYPE_CHECKING:

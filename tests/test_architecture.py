@@ -5,6 +5,7 @@ complete when constructed, and a file length limit.
 from __future__ import annotations
 
 import ast
+import re
 from functools import cache
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING
@@ -128,6 +129,18 @@ def test_the_node_does_not_import_the_test_fakes() -> None:
         return is_in(imported, "testing") and not is_in(importer, "cli", "testing")
 
     assert find_imports(imports_fakes) == []
+
+
+def test_nothing_imports_from_a_test_file() -> None:
+    """Code that tests share belongs in a fixture or in a support module."""
+
+    def imports_tests(path: Path) -> bool:
+        return any(re.search(r"\btest_", ast.unparse(node)) for node in outline_of(path).imports)
+
+    # Parsing every file would take seconds, so skip those in which `test_` only starts the names of functions.
+    paths = (*(ROOT.parent / "tests").rglob("*.py"), *SIMULATIONS)
+    candidates = [path for path in paths if text_of(path).count("test_") > text_of(path).count("def test_")]
+    assert [module_name(path) for path in candidates if imports_tests(path)] == []
 
 
 def test_sans_io_packages_import_no_io_modules() -> None:

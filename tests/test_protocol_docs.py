@@ -2,51 +2,20 @@
 
 from __future__ import annotations
 
-import importlib
-import pkgutil
 import re
 from contextlib import suppress
-from functools import cache
-from pathlib import Path
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import attrs
 import pytest
 
-import p2pmods
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.records import NodeRecord
 from p2pmods.protocol.wire.codec import MAX_ELEMENTS, MAX_MESSAGE, decode, encode, registered
 from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_frame
+from tests.protocol.documented_messages import EXAMPLES, PAGES, Example, messages
 
-PAGES = sorted((Path(__file__).parents[1] / "docs" / "internals" / "protocol").glob("*.md"))
-FENCE = re.compile(r"^\*\*(\w+)\*\*\n\n```(hex|frame)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ROW = re.compile(r"^\| (\d+) \| (\w+)", re.MULTILINE)
-
-
-class Example(NamedTuple):
-    language: str
-    name: str
-    data: bytes
-
-
-def examples() -> list[Example]:
-    texts = [page.read_text("utf-8") for page in PAGES]
-    return [
-        Example(language, name, bytes.fromhex(data)) for text in texts for name, language, data in FENCE.findall(text)
-    ]
-
-
-@cache
-def messages() -> dict[str, type]:
-    """Return the product's message classes by name, without those that tests and benchmarks define."""
-    for module in pkgutil.walk_packages(p2pmods.__path__, "p2pmods."):
-        if not module.name.endswith("__main__"):
-            importlib.import_module(module.name)
-    return {cls.__name__: cls for cls in registered().values() if cls.__module__.startswith("p2pmods.")}
-
-
-EXAMPLES = examples()
 
 
 def test_documented_messages_round_trip() -> None:

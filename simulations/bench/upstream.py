@@ -22,10 +22,10 @@ from p2pmods.go.gomod.zipcheck import check_module_zip
 from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate, make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.testing.upstream_faults import FakeRequest, FakeResponse, send
+from p2pmods.testing.upstream_exchange import FakeRequest, FakeResponse, send
 
 if TYPE_CHECKING:
-    from p2pmods.testing.upstream_faults import Fault, UpstreamExchange
+    from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange
 
 LARGE: Final = ModuleVersion("example.org/bench/large", "v1.0.0")
 HUGE: Final = ModuleVersion("example.org/bench/huge", "v1.0.0")

@@ -6,17 +6,17 @@ from base64 import b64encode
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.testing.upstream_faults import gzipped, only_if, pause, redirects, status
 from simulations.bench.upstream import delayed
 from simulations.bench.workspace import ROOT
 from simulations.parity.modes import ParityCase
 from simulations.parity.namespace import CODE_HOST
 from simulations.parity.world import LATER, NEWER
+from simulations.upstream_faults import gzipped, only_if, pause, redirects, status
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.testing.upstream_faults import Fault
+    from p2pmods.testing.upstream_exchange import Fault
     from simulations.parity.modes import Step
     from simulations.parity.world import ParityWorld
 

@@ -16,7 +16,7 @@ import trio
 import trustme
 
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.testing.upstream_faults import FakeResponse
+from p2pmods.testing.upstream_exchange import FakeResponse
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, python
 from simulations.lab import code_host
@@ -25,7 +25,7 @@ from simulations.parity.world import DATABASE, ParityWorld, server_context
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from p2pmods.testing.upstream_faults import FakeRequest
+    from p2pmods.testing.upstream_exchange import FakeRequest
 
 CODE_HOST: Final = "code.example.org"
 # Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal address.

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     import trustme
 
-    from p2pmods.testing.upstream_faults import Fault
+    from p2pmods.testing.upstream_exchange import Fault
 
 GREET: Final = ModuleVersion("example.org/greet", "v1.0.0")
 NEWER: Final = ModuleVersion("example.org/greet", "v1.1.0")

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from tests.cli.commands.machine.test_setup import go_env
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import GREET, Sandbox, read_until
+from tests.go_commands import go_env
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

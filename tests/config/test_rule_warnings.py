@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.config.rule_warnings import MAX_WARNINGS, rule_warnings
 from tests.cli.runner import p2pmods_in_process
-from tests.config.test_rules import load
+from tests.config.config_files import load
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,20 +11,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.base.errors import UsageError
-from p2pmods.config import load_config
 from p2pmods.config.policy.rules import Rules, parse_rules
 from p2pmods.go.gomod import patterns
 from p2pmods.go.gomod.module import ModuleVersion
+from tests.config.config_files import load
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    from p2pmods.config import Config
-
-
-def load(data: Path, text: str, **environ: str) -> Config:
-    (data / "config.toml").write_text(text, encoding="utf-8")
-    return load_config({"data": str(data)}, environ, lambda: None)
 
 
 def denial(rules: Rules, name: str) -> str | None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2pmods.protocol.identity.key import node_id
-from tests.store.trust.test_manifest import ANN, BOB, SIGNED, TEXT
+from tests.store.trust.signed_manifest import ANN, BOB, SIGNED, TEXT
 
 pytestmark = [pytest.mark.live, pytest.mark.go]
 

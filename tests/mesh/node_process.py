@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.world import SWARM, WIDGET, Client, World, open_world
 
 TIMEOUT = 60.0  # seconds until the process exits

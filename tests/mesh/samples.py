@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     import pytest
 
     from p2pmods.mesh.discovery.interfaces import InterfaceKind
+LEAVES = ("leo", "mia")
 
 
 def node(name: str) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.protocol.directory.messages import CAPTIVE, FAILING, HAS_SUMDB, PROXY, UPLOADS, Claim, FetchYourself
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.mesh.hostile_peer import replying
 from tests.mesh.limits import QUICK_FAILURE
 

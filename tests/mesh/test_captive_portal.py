@@ -13,8 +13,8 @@ from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.sources.upstream.limits import UpstreamLimits
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 from tests.mesh.hostile_peer import versions_at
 from tests.polling import wait_until
 from tests.world import wait_until_connected
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from p2pmods.protocol.directory.claimant import ClaimAction
+    from p2pmods.testing.upstream_exchange import Fault
     from tests.world import Client, Cluster, World
 
 pytestmark = pytest.mark.slow
@@ -56,7 +57,7 @@ async def test_metadata_comes_from_a_home_with_a_working_upstream(
 @pytest.mark.parametrize(("fault", "is_unreachable"), [(faults.login_page(), True), (faults.status(403), False)])
 @pytest.mark.limits(search=SearchLimits(peer_download_wait=0.0))
 async def test_fetcher_reports_whether_its_upstream_was_unreachable(
-    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_unreachable: bool
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, fault: Fault, *, is_unreachable: bool
 ) -> None:
     reported, failed = [], Claimant.failed
 

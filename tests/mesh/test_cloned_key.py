@@ -13,7 +13,7 @@ from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.mesh import Mesh
 from p2pmods.node import swarm_runner
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
-from tests.mesh.test_two_nodes import download
+from tests.mesh.downloads import download
 from tests.polling import wait_until
 from tests.world import Client, Cluster, World, wait_offered, wait_until_connected
 

@@ -17,7 +17,7 @@ from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.roles.machine import CROWD_POLL_INTERVAL
 from p2pmods.protocol.transfer.messages import GetMetadata
 from p2pmods.protocol.wire.codec import encode
-from tests.mesh.test_two_nodes import download
+from tests.mesh.downloads import download
 from tests.polling import wait_until
 from tests.world import WIDGET
 

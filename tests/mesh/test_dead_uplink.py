@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from tests.mesh.test_two_nodes import FROM_PEERS, download
+from tests.mesh.downloads import FROM_PEERS, download
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 from tests.world import WIDGET, wait_offered, wait_until_connected
 

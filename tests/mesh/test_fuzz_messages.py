@@ -19,8 +19,8 @@ from p2pmods.protocol.transfer.messages import pack_announcement
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.datagram_encryption import MAX_PLAIN, seal
 from tests.fuzz_messages import MESSAGES, MessageFuzzer
+from tests.mesh.downloads import download
 from tests.mesh.hostile_peer import TOKEN, digest, open_eve, versions_at
-from tests.mesh.test_two_nodes import download
 from tests.world import SWARM, WIDGET, open_cluster, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:

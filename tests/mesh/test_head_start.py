@@ -13,11 +13,10 @@ from p2pmods.protocol.transfer.messages import GetManifest, GetMetadata, WhichBy
 from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.proxy.fetch.limits import HeadStartLimits, SearchLimits
 from p2pmods.proxy.fetch.peers import activity
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh import test_manifests as private
+from simulations import upstream_faults as faults
+from tests.mesh import private_modules
 from tests.mesh.hostile_peer import never_responding, versions_at
-from tests.mesh.search.test_survey import start_behind, team_mesh
-from tests.mesh.team.test_vpn import cache, download, start_linked
+from tests.mesh.linked_nodes import cache, download, start_linked
 from tests.polling import wait_until
 from tests.world import WIDGET, noise, quick_zip
 
@@ -101,12 +100,12 @@ async def test_three_downloading_peers_make_a_room(cluster, nursery, monkeypatch
 async def test_private_module_and_its_probes_wait_for_no_silent_teammate(world, cluster, monkeypatch):
     for name in ("search.holders.SILENCE", "search.survey.SURVEY", "directory.neighbor_queries.TEAM_QUERY"):
         monkeypatch.setattr(f"p2pmods.mesh.{name}_TIMEOUT", 3600)
-    lib = private.LIB
+    lib = private_modules.LIB
     mod = f"module {lib.path}\n".encode()
     world.upstream.add(lib, quick_zip(lib, {"go.mod": mod, "sub/sub.go": b"package sub\n"}), mod=mod)
-    ann = await private.start(cluster, "ann")
-    bob = await start_behind(cluster, "bob", ann)
-    silence(team_mesh(ann), GetManifest, Survey, WhichByHash)
-    assert await private.fetch_statuses(bob) == {200}
+    ann = await private_modules.start(cluster, "ann")
+    bob = await private_modules.start_behind(cluster, "bob", ann)
+    silence(private_modules.team_mesh(ann), GetManifest, Survey, WhichByHash)
+    assert await private_modules.fetch_statuses(bob) == {200}
     assert (await bob.file(ModuleVersion(f"{lib.path}/sub", lib.version), "info")).status_code == 404
     assert (await bob.get(f"/{lib.path}/sub/@v/list")).status_code == 404

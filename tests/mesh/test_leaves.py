@@ -2,48 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
 import pytest
 
 from p2pmods.go.gomod.h1 import hash_go_mod
-from p2pmods.mesh.discovery.bind_peer_port import open_sockets
-from p2pmods.mesh.links.pool import Links
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import FROM_PEERS, download, fetch_all
 from tests.mesh.limits import QUICK_FAILURE
-from tests.mesh.test_two_nodes import FROM_PEERS, download, fetch_all
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, Client, Cluster, World, noise, wait_offered, zip_h1
 
-if TYPE_CHECKING:
-    import socket
-
-pytestmark = pytest.mark.slow
-
-LEAVES = ("leo", "mia")
-
-
-@pytest.fixture(autouse=True)
-def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Close all incoming connections to LEAVES, as a firewall would."""
-    refusing: set[int] = set()
-    on_accepted = Links._on_accepted
-
-    def open_some(listen: Any, data: Any, ports: Any) -> Any:
-        sockets = open_sockets(listen, data, ports)
-        if data.name in LEAVES:
-            refusing.add(sockets.port)
-        return sockets
-
-    def refuse(links: Links, sock: socket.socket, host: str) -> None:
-        if links.port in refusing:
-            sock.close()
-        else:
-            on_accepted(links, sock, host)
-
-    monkeypatch.setattr("p2pmods.mesh.mesh.open_sockets", open_some)
-    monkeypatch.setattr(Links, "_on_accepted", refuse)
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("leaves_refuse_connections")]
 
 
 async def wait_linked(leaf: Client, director: Client) -> None:

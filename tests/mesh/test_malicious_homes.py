@@ -61,13 +61,13 @@ from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, He
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.prover import Prover
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import UpstreamExchange, send
+from simulations import upstream_faults as faults
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, never_responding, refusing, replying, sending, versions_at
 from tests.mesh.limits import QUICK_FAILURE
-from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
-from tests.proxy.fetch.test_prefetch import Command
+from tests.sessions import Command, go_sum
 from tests.world import SWARM, Client, zip_h1
 
 if TYPE_CHECKING:
@@ -158,9 +158,9 @@ async def test_mod_without_record_waits_for_the_database(pair: HostilePair) -> N
     genuine_mod = pair.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     pair.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, genuine_mod))
 
-    async def late(exchange: faults.UpstreamExchange) -> None:
+    async def late(exchange: UpstreamExchange) -> None:
         await trio.sleep(1)
-        await faults.send(exchange)
+        await send(exchange)
 
     pair.world.upstream.fault("/lookup/", late)
     response = await pair.ann.file(module, "mod")
@@ -426,7 +426,7 @@ async def test_home_grants_a_lease_and_then_sends_stop(pair: HostilePair) -> Non
     async def grant(call: PeerRequest) -> None:
         await call.reply(Grant(sign_lease(pair.eve.key, key, pair.ann.node.node_id, TOKEN)))
 
-    async def slowly(exchange: faults.UpstreamExchange) -> None:
+    async def slowly(exchange: UpstreamExchange) -> None:
         started.set()
         await faults.trickle(50, 0.05)(exchange)
 
@@ -449,7 +449,7 @@ async def test_foreign_lease_notices_are_ignored(pair: HostilePair, kind: str) -
     eve = pair.eve
     started = trio.Event()
 
-    async def slowly(exchange: faults.UpstreamExchange) -> None:
+    async def slowly(exchange: UpstreamExchange) -> None:
         started.set()
         await faults.trickle(50, 0.05)(exchange)
 

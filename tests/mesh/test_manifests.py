@@ -3,40 +3,27 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 
 from p2pmods.base.errors import PeerRefused
 from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.directory.neighbor_queries import EXTRA_MANIFESTS_TIMEOUT
 from p2pmods.protocol.transfer.messages import GetManifest, ManifestReply
-from tests.mesh.test_private_swarms import join, wait_members
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
+from tests.mesh.private_swarms import join, wait_members
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import Client, Cluster, World, zip_h1
 
+if TYPE_CHECKING:
+    from p2pmods.go.gomod.module import ModuleVersion
+
 pytestmark = pytest.mark.slow
-
-LIB = ModuleVersion("corp.example/lib", "v1.2.0")
-TEAM = PrivateSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
-
-
-async def start(room: Cluster, name: str, *others: Client, **settings: Any) -> Client:
-    """Start a teammate, which downloads private modules from a corporate proxy."""
-    settings = {"swarm": f"{name}:{TEAM.secret.hex()}", "no_proxy": "", "no_sumdb": "corp.example", **settings}
-    client = await room.start(name, **settings)
-    await join(client, *others, swarm=TEAM)
-    await wait_members(client, len(others), TEAM.name)
-    return client
-
-
-async def fetch_statuses(client: Client, module: ModuleVersion = LIB) -> set[int]:
-    """Request all files of a module as the `go` command would, and return the set of status codes."""
-    return {(await client.file(module, kind)).status_code for kind in ("info", "mod", "zip")}
 
 
 async def test_first_download_of_a_private_module_needs_one_signature(world: World, cluster: Cluster) -> None:

@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
-from tests.mesh.test_private_swarms import join, wait_members
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
-from tests.proxy.fetch.test_upstream_block_check import let_a_day_pass
+from simulations import upstream_faults as faults
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
+from tests.mesh.private_swarms import join, wait_members
+from tests.proxy.fetch.malware import let_a_day_pass
+from tests.sessions import command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, Client, Cluster, World, zip_h1
 
 if TYPE_CHECKING:

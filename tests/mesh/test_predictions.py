@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.builds.replication.test_lookups import wait_offered
-from tests.builds.replication.test_team import start
-from tests.node.api.test_go_sessions import go, project
-from tests.proxy.fetch.test_predictions import ROOT, USED, publish
+from tests.builds.replication.replicas import start, wait_offered
+from tests.go_commands import go, project
+from tests.proxy.fetch.module_graph import ROOT, USED, publish
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]
 

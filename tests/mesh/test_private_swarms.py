@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -24,10 +23,12 @@ from p2pmods.protocol.wire.codec import encode
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.store.trust.evidence import SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash
+from tests.mesh.downloads import download
 from tests.mesh.limits import QUICK_FAILURE
-from tests.mesh.test_two_nodes import download
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.mesh.private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, Client, Cluster, World, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
@@ -39,37 +40,6 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-OFFICE = PrivateSwarm("office", b"\x0f" * 32)
-
-
-async def join(client: Client, *others: Client, swarm: PrivateSwarm = OFFICE) -> Any:
-    """Join `swarm` as `p2pmods swarm join` does, with an invite that lists the addresses of `others`."""
-    peers = [await address(other, swarm.name) for other in others]
-    return await client.control("POST", "swarms", {**swarm.to_json(), "peers": peers})
-
-
-async def members(client: Client, name: str = OFFICE.name) -> int:
-    swarms = (await client.control("GET", "peers"))["swarms"]
-    return int({entry["name"]: entry["members"] for entry in swarms}.get(name, -1))
-
-
-async def address(client: Client, name: str) -> str:
-    swarms = (await client.control("GET", "peers"))["swarms"]
-    return str({entry["name"]: entry["address"] for entry in swarms}[name])
-
-
-async def wait_members(client: Client, count: int = 1, name: str = OFFICE.name) -> None:
-    """Wait until the swarm has at least `count` other members, or none if `count` is 0.
-
-    There may be more, because the members in the invite introduce others.
-    """
-    wanted = range(count, sys.maxsize) if count else [0]
-
-    async def has_members() -> bool:
-        return await members(client, name) in wanted
-
-    await wait_until(has_members, interval=0.02)
-
 
 async def start_separate_nodes(world: World, room: Cluster, **settings: Any) -> tuple[Client, Client]:
     """Start two offline nodes, each alone in the swarm of its settings. Only Ann has WIDGET, in her module cache."""
@@ -80,12 +50,6 @@ async def start_separate_nodes(world: World, room: Cluster, **settings: Any) -> 
     )
     bob = await room.start("bob", offline=True, swarm=f"bobs:{OFFICE.secret.hex()}")
     return ann, bob
-
-
-async def get_zip(client: Client, world: World) -> int:
-    response = await (await command(client, go_sum(world)))(WIDGET, "zip")
-    assert response.status_code != 200 or response.content == world.zips[WIDGET]
-    return response.status_code
 
 
 async def test_nodes_that_join_while_running_share_the_files_in_go_sum(world: World, cluster: Cluster) -> None:
@@ -274,9 +238,6 @@ async def test_private_paths_are_neither_requested_nor_uploaded(world: World, cl
     await join(bob, ann)
     await wait_members(bob)
     assert await get_zip(bob, world) == 503, "the path is private for ann"
-
-
-TEAM = replace(OFFICE, patterns=Patterns("example.org/acme"))
 
 
 async def test_teammates_share_the_private_paths_of_their_team(world: World, cluster: Cluster) -> None:

@@ -29,9 +29,9 @@ from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
+from tests.mesh.file_requests import body, get, refused
 from tests.mesh.hostile_peer import digest, sending, versions_at
-from tests.mesh.test_shared_files import body, get, refused
 from tests.polling import wait_until
 
 if TYPE_CHECKING:

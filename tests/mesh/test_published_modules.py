@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
-from tests.mesh.test_private_swarms import TEAM, join, wait_members
-from tests.mesh.transfer.test_by_hash import command, go_sum
+from tests.mesh.private_swarms import TEAM, join, wait_members
+from tests.sessions import command, go_sum
 from tests.world import WIDGET, Cluster, World, quick_zip
 
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManif
 from p2pmods.proxy.sharing.conflict_reports import ACCEPT_RATE_PER_PEER
 from p2pmods.store import pinned
 from p2pmods.store.trust.manifest import Manifest, sign_manifest
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
-from tests.mesh.test_private_swarms import join, wait_members
-from tests.mesh.transfer.test_by_hash import fill_module_cache
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
+from tests.mesh.private_swarms import join, wait_members
 from tests.polling import wait_until
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, Client, Cluster, World, noise, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:

@@ -28,11 +28,11 @@ from p2pmods.protocol.wire.events import Code
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
+from tests.mesh.seed_progress import has_zip, seed_report, wait_copied, wait_report
 from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, noise, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
     from tests.mesh.hostile_pair import HostilePair
@@ -51,30 +51,6 @@ VERSIONS = [ModuleVersion("example.org/acme/other", f"v1.0.{number}") for number
 
 def first_home(module: ModuleVersion, nodes: list[str]) -> str:
     return homes(key_of_file(SWARM, FileKey(module, FileKind.MOD)), nodes)[0]
-
-
-async def seed_report(client: Client) -> dict[str, Any]:
-    report: dict[str, Any] = (await client.status())["mesh"]["seed"]
-    return report
-
-
-async def wait_report(seed: Client, condition: Callable[[dict[str, Any]], bool]) -> None:
-
-    async def is_satisfied() -> bool:
-        return condition(await seed_report(seed))
-
-    await wait_until(is_satisfied, interval=0.05)
-
-
-async def wait_copied(seed: Client, *modules: ModuleVersion) -> None:
-    """Wait until the seed has copied these zips and its queue is empty."""
-    await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (len(modules), 0))
-    await wait_until(lambda: all(has_zip(seed, module) for module in modules))
-
-
-def has_zip(client: Client, module: ModuleVersion) -> bool:
-    """Return whether the node has the module's zip. It may have the metadata anyway, as its home."""
-    return bool(client.node.store.indexed_copies(FileKey(module, FileKind.ZIP)))
 
 
 def announced(client: Client) -> set[ModuleVersion]:

@@ -16,12 +16,13 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node import swarm_runner, swarms
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.proxy.fetch.limits import SearchLimits
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_private_swarms import OFFICE, TEAM, address, get_zip, join, wait_members
-from tests.mesh.test_seed import wait_copied
-from tests.mesh.test_two_nodes import FROM_PEERS, download, fetch_all
-from tests.mesh.transfer.test_by_hash import fill_module_cache
+from p2pmods.testing.upstream_exchange import UpstreamExchange, send
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import FROM_PEERS, download, fetch_all
+from tests.mesh.private_swarms import OFFICE, TEAM, address, get_zip, join, wait_members
+from tests.mesh.seed_progress import wait_copied
 from tests.polling import wait_until
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, noise
 
 if TYPE_CHECKING:
@@ -129,10 +130,10 @@ class HeldDownload:
     def __init__(self) -> None:
         self.begun, self.release = trio.Event(), trio.Event()
 
-    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+    async def __call__(self, exchange: UpstreamExchange) -> None:
         self.begun.set()
         await self.release.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
 
 async def start_waiting(nursery: trio.Nursery, client: Client, name: str, sources: list[str]) -> None:

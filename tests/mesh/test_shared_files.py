@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgpack
 import pytest
@@ -33,10 +33,11 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, NotHeld
 from p2pmods.proxy.ingest.limits import PeerFetchLimits
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
+from tests.mesh.file_requests import body, cache_module, get, refused
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, open_eve, versions_at
 from tests.polling import wait_until
-from tests.world import SWARM, WIDGET, Client, Cluster, World, noise
+from tests.world import SWARM, WIDGET, Cluster, World, noise
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -48,33 +49,8 @@ pytestmark = pytest.mark.slow
 SECRET = ModuleVersion("corp.example/secret/widget", "v1.0.0")
 
 
-async def body(eve: Eve, node: Client, message: object) -> tuple[Any, bytes]:
-    """Send a request from Eve, and return the head and the body of the response."""
-    response = await eve.ask(node, message)
-    return response.message, b"".join([piece async for piece in response])
-
-
-async def refused(eve: Eve, node: Client, message: object) -> int:
-    """Send a request from Eve that must be refused, and return the refusal's code."""
-    with pytest.raises(PeerRefused) as caught:
-        await body(eve, node, message)
-    return caught.value.code
-
-
-def get(module: ModuleVersion, kind: int = ZIP, offset: int = 0, **options: Any) -> GetFile:
-    return GetFile(module.path, module.version, kind, offset, **options)
-
-
 def get_metadata(module: ModuleVersion, *, held_only: bool = True) -> GetMetadata:
     return GetMetadata(module.path, module.version, MOD, held_only, 0, 8)
-
-
-async def cache_module(pair: HostilePair, module: ModuleVersion, *, proven: bool = True) -> None:
-    """Make Ann download all files of the module from the upstream."""
-    for kind in FileKind:
-        assert (await pair.ann.get(FileKey(module, kind))).status_code == 200
-    if proven:
-        await pair.ann.wait_proven()
 
 
 async def test_verified_file_is_served_from_any_offset(pair: HostilePair) -> None:

@@ -11,21 +11,22 @@ import trio
 from p2pmods.mesh.directory.zip_claim import UPSTREAM_FOR_ALL
 from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.messages import LEFT, Claim, Grant, Release
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_two_nodes import request_until_stopped, start_nodes
-from tests.mesh.transfer.test_pieces import publish_large, received
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import publish_large, received, request_until_stopped
+from tests.mesh.linked_nodes import start_nodes
 from tests.polling import wait_until
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import PeerRequest
+    from p2pmods.testing.upstream_exchange import Fault
     from tests.mesh.hostile_pair import HostilePair
     from tests.world import Client, Cluster, World
 
 pytestmark = pytest.mark.slow
 
 
-def slowly(size: int, seconds: float) -> faults.Fault:
+def slowly(size: int, seconds: float) -> Fault:
     return faults.trickle(size // 20, seconds / 20)
 
 

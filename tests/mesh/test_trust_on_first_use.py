@@ -11,12 +11,13 @@ import pytest
 
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
-from tests.mesh.test_private_swarms import join, wait_members
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache
-from tests.node.api.test_publishing import put
+from simulations import upstream_faults as faults
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
+from tests.mesh.private_swarms import join, wait_members
+from tests.node.api.clients import put
 from tests.polling import wait_until
+from tests.sessions import command
+from tests.store.module_caches import fill_module_cache
 from tests.world import zip_h1
 
 if TYPE_CHECKING:

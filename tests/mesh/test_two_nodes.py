@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-import httpx
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -26,10 +24,12 @@ from p2pmods.protocol.wire.mux import IDLE_PING_INTERVAL
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.ingest.prover import Prover
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.sumdb import ForkableLog
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import FROM_PEERS, KINDS, download, fetch_all, files_asked, request_until_stopped
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.limits import QUICK_FAILURE
+from tests.mesh.linked_nodes import start_nodes
 from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, open_cluster, wait_offered, wait_until_connected
 
@@ -37,10 +37,9 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.store.trust.file_verification import ExpectedHash
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
 
 pytestmark = pytest.mark.slow
-
-KINDS = ("info", "mod", "zip")
 
 
 async def start_pair(room: Cluster, *, proven: bool = True) -> tuple[Client, Client]:
@@ -54,25 +53,6 @@ async def start_pair(room: Cluster, *, proven: bool = True) -> tuple[Client, Cli
     if proven:
         await wait_offered(bob)
     return ann, bob
-
-
-async def download(client: Client, module: ModuleVersion = WIDGET) -> dict[str, str]:
-    """Download all three files as `go` does, and return the source of each."""
-    found = {}
-    for kind in KINDS:
-        response = await client.file(module, kind)
-        assert response.status_code == 200, response.text
-        found[kind] = response.headers["P2pmods-Source"]
-    return found
-
-
-FROM_PEERS = dict.fromkeys(KINDS, "peer")
-
-
-def files_asked(world: World, module: ModuleVersion = WIDGET) -> list[str]:
-    """Return the upstream's requests for the files of this module version."""
-    stem = f"/{FileKey(module, FileKind.ZIP).url_path}".removesuffix("zip")
-    return [path for path in world.upstream.requests if path.startswith(stem)]
 
 
 async def test_second_node_downloads_only_from_the_first(world: World, cluster: Cluster) -> None:
@@ -237,29 +217,6 @@ async def test_files_are_not_shared_before_they_are_verified(world: World, clust
 # Concurrent requests for the same zip.
 
 
-async def start_nodes(room: Cluster, count: int) -> list[Client]:
-    nodes = [await room.start("n0")]
-    for number in range(1, count):
-        nodes.append(await room.start(f"n{number}", nodes[0]))
-    await wait_until_connected(*nodes)
-    return nodes
-
-
-async def fetch_all(nodes: list[Client], module: ModuleVersion = WIDGET) -> list[str]:
-    """Make all nodes request the zip at once, and return the source of each."""
-    sources: dict[int, str] = {}
-
-    async def fetch(number: int, node: Client) -> None:
-        response = await node.file(module, "zip")
-        assert response.status_code == 200, response.text
-        sources[number] = response.headers["P2pmods-Source"]
-
-    async with trio.open_nursery() as nursery:
-        for number, node in enumerate(nodes):
-            nursery.start_soon(fetch, number, node)
-    return [sources[number] for number in range(len(nodes))]
-
-
 async def test_five_nodes_share_one_upstream_request(world: World, cluster: Cluster) -> None:
     world.publish()
     nodes = await start_nodes(cluster, 5)
@@ -329,7 +286,7 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, cluster: Clu
     nodes = sorted(nodes, key=lambda node: (node is home) is not is_home)
     begun = trio.Event()
 
-    async def stall(exchange: faults.UpstreamExchange) -> None:
+    async def stall(exchange: UpstreamExchange) -> None:
         begun.set()
         await faults.stall(100_000)(exchange)
 
@@ -376,12 +333,6 @@ def first_home(module: ModuleVersion, nodes: list[Client]) -> Client:
     """Return the first home of the module's zip."""
     best = homes(SWARM.object_key(module), [node.node.node_id for node in nodes])[0]
     return next(node for node in nodes if node.node.node_id == best)
-
-
-async def request_until_stopped(node: Client) -> None:
-    """Make a request that fails because the node stops."""
-    with suppress(httpx.TransportError):
-        await node.file(WIDGET, "zip")
 
 
 async def test_stopped_home_does_not_block_a_zip(world: World, cluster: Cluster) -> None:

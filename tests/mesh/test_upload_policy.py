@@ -41,9 +41,9 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
 from tests.config.conditions import set_conditions
+from tests.mesh.file_requests import body, cache_module, refused
 from tests.mesh.hostile_peer import digest
 from tests.mesh.samples import interface
-from tests.mesh.test_shared_files import body, cache_module, refused
 from tests.world import noise, wait_offered
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import pytest
 
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.transfer.messages import Versions
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.world import WIDGET, Client, Cluster, World, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:

@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.base.system import file_watch
 from p2pmods.config import load_config
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.go.gocmd.settings import GoSettings
 from tests.cli.runner import p2pmods_in_process
-from tests.proxy.fetch.test_rules import configure, deny
+from tests.config.config_files import configure, deny
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -25,10 +24,7 @@ if TYPE_CHECKING:
 
 SECRET = "a-long-secret"
 
-
-@pytest.fixture(autouse=True)
-def _reload_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_watch, "CHECK_INTERVAL", 0.0)
+pytestmark = pytest.mark.usefixtures("reload_at_once")
 
 
 async def test_status_config_and_doctor_ask_for_a_restart_until_the_change_is_undone(world: World) -> None:

@@ -19,7 +19,7 @@ from p2pmods.config.docker import Bridge, docker_build_hint
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.node import docker_listener
 from tests.cli.runner import p2pmods_in_process
-from tests.node.api.test_named_tokens import API_TOKEN, CORP, SECRET, SERVER, bearer, create
+from tests.node.api.tokens import API_TOKEN, CORP, SECRET, SERVER, bearer, create
 from tests.polling import wait_until
 from tests.world import WIDGET
 

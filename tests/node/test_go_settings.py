@@ -16,8 +16,8 @@ from p2pmods.go.gocmd import settings
 from p2pmods.go.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings
 from p2pmods.go.gomod.goproxy import format_goproxy
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.testing.upstream_exchange import send
 from tests.clocks import ManualClock
 from tests.polling import wait_until
 from tests.world import WIDGET
@@ -263,7 +263,7 @@ async def test_a_running_node_follows_goproxy_for_files_and_records(world, machi
 async def test_a_request_in_flight_keeps_its_proxies(world, machine, monkeypatch):
     async def respond_after_the_change(exchange):
         await changed.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
     changed = trio.Event()
     async with two_proxies(world, machine, monkeypatch) as (node, corp), trio.open_nursery() as nursery:

@@ -20,19 +20,13 @@ from p2pmods.protocol.identity.records import open_record
 from p2pmods.proxy.alarms.raising import UnprovenDeliveries
 from p2pmods.sources.upstream.prefix_search import BURST_WINDOW, LIST, current_probe
 from p2pmods.sources.upstream.vcs.errors import classify_error
-from tests.mesh.team.test_document_sync import (  # noqa: F401
-    DENY,
-    act,
-    create,
-    impatient,
-    start,
-    wait_for_slow_members,
-    wait_whole,
-)
-from tests.mesh.team.test_secret_rotation import team_mesh
-from tests.mesh.transfer.test_by_hash import command, go_sum
+from tests.mesh.team.administration import DENY, act, create, start, wait_whole
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
 from tests.world import WIDGET, open_cluster, quick_zip, wait_until_connected
+
+pytestmark = pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")
 
 ROUNDS = 4
 MISSING = ModuleVersion("example.com/missing", "v1.0.0")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.world import WIDGET
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from p2pmods.base.httpd.listening import listen
 from p2pmods.base.util.addresses import join_host_port
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.node.control.health import attention, find_problems, open_to
-from tests.base.httpd.test_tls import issue
+from tests.base.httpd.certificates import issue
 from tests.world import open_world
 
 

@@ -10,9 +10,8 @@ import trio
 
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.messages import LEFT, Release
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_two_nodes import download
-from tests.mesh.transfer.test_pieces import received
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import download, received
 from tests.polling import wait_until
 from tests.world import WIDGET, Client, Cluster, World, noise, open_cluster, wait_offered, wait_until_connected
 
@@ -20,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from trio.testing import MockClock
+
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +52,7 @@ async def test_stopping_node_abandons_its_download_and_releases_the_lease(
     world.publish(text=noise(400_000))
     download_started = trio.Event()
 
-    async def stall(exchange: faults.UpstreamExchange) -> None:
+    async def stall(exchange: UpstreamExchange) -> None:
         download_started.set()
         await faults.stall(100_000)(exchange)
 

@@ -9,7 +9,7 @@ import pytest
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import Memberships, read_memberships
 from p2pmods.mesh.team.roster import roster_path
-from tests.mesh.test_private_swarms import OFFICE
+from tests.mesh.private_swarms import OFFICE
 from tests.world import SWARM
 
 

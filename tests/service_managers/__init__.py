@@ -6,6 +6,17 @@ from pathlib import Path
 
 from tests.scripts import script
 
+SYSTEMCTL = """#!{python}
+import shlex, subprocess, sys
+if "restart" in sys.argv:
+    with open({unit!r}) as unit:
+        [command] = [line for line in unit if line.startswith("ExecStart=:")]
+    quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+    subprocess.Popen(shlex.split(command.removeprefix("ExecStart=:")), **quiet, start_new_session=True)
+if "show" in sys.argv:
+    print("MainPID=17\\nRestart=always")
+"""
+
 
 def disable_service_managers(programs: Path) -> None:
     """Put commands into `programs` that cannot reach systemd or launchd, so that nodes run in the background."""

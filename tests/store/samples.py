@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import io
+import json
+import os
 import zipfile
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import Source, SourceKind, SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_info, check_mod, check_zip
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
@@ -76,3 +82,26 @@ def put(store: Store, file: FileKey, *, note: str = "", proven: bool = False) ->
 def put_all(store: Store, module: ModuleVersion = WIDGET, *, proven: bool = False) -> None:
     for kind in FileKind:
         put(store, FileKey(module, kind), proven=proven)
+
+
+def flip_bit(store: Store, file: FileKey) -> None:
+    """Flip one bit without changing the recorded fingerprint, as bit rot would."""
+    row = store._core.rows.get(file)
+    assert row is not None
+    data = bytearray(row.path.read_bytes())
+    data[len(data) // 2] ^= 0x10
+    row.path.write_bytes(data)
+    store._core.rows.put(replace(row, fingerprint=fs.fingerprint(row.path.lstat())))
+    assert store.get_nowait(file) is not None or row.synthesized
+
+
+def read(store: Store, file: FileKey) -> bytes:
+    stored = store.get_nowait(file)
+    assert stored is not None
+    descriptor = store.open_file(stored)
+    with os.fdopen(descriptor, "rb") as stream:
+        return stream.read()
+
+
+def audit(data: Path) -> list[dict[str, object]]:
+    return [json.loads(line) for line in (data / "audit.jsonl").read_text().splitlines()]

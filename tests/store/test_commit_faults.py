@@ -10,19 +10,19 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
 
 from p2pmods.base.errors import StoreError
-from tests.disks import patch_target
+from tests.disks import Fault
 from tests.store.crashing import ERRORS, FAULTY_CALL, IDLE_CALLS, STEPS
 from tests.store.opening import open_store
 from tests.store.samples import content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from p2pmods.store.store import Store
 
@@ -122,24 +122,6 @@ def test_disk_error_in_any_system_call_is_reported_clearly(template: Path) -> No
 
 
 # Faults injected without strace, which works on every operating system
-
-
-class Fault:
-    """Makes the `count`th call of `os.<step>` fail with the errno `number`."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str, count: int, number: int) -> None:
-        self.hit = False
-        self._calls = 0
-        self._real: Callable[..., Any] = getattr(*patch_target(step))
-        self._count, self._number = count, number
-        monkeypatch.setattr(*patch_target(step), self)
-
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        self._calls += 1
-        if self._calls == self._count:
-            self.hit = True
-            raise OSError(self._number, os.strerror(self._number))
-        return self._real(*args, **kwargs)
 
 
 def faults(store: Store, step: str, number: int) -> Iterator[tuple[Fault, StoreError | None]]:

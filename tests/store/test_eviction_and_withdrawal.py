@@ -15,8 +15,7 @@ from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests.disks import Killed
 from tests.store.opening import open_store
-from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
-from tests.store.test_store import audit, read
+from tests.store.samples import WIDGET, audit, content_of, key, put, put_all, read, verified
 
 if TYPE_CHECKING:
     from pathlib import Path

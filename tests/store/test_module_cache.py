@@ -14,6 +14,7 @@ from p2pmods.store.files import quarantine
 from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.trust.evidence import FromModuleCache, Source, SourceKind
+from tests.store.module_caches import add_file, backdate
 from tests.store.samples import PROOF, WIDGET, content_of, key, put, verified
 
 if TYPE_CHECKING:
@@ -32,13 +33,6 @@ def module_cache(tmp_path: Path) -> ModuleCache:
         for kind in FileKind:
             add_file(cache, FileKey(module, kind))
     return cache
-
-
-def add_file(cache: ModuleCache, file: FileKey, data: bytes | None = None) -> Path:
-    path = cache.download / file.url_path
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(content_of(file) if data is None else data)
-    return path
 
 
 def snapshot(cache: ModuleCache) -> dict[str, tuple[bytes, int, int]]:
@@ -216,11 +210,6 @@ def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: M
     assert scanner.scan().new == 0  # The corrupt file is not read again.
     assert broken.exists()
     assert store.indexed_copies(key("zip")) == []
-
-
-def backdate(cache: ModuleCache) -> None:
-    for directory in cache.directories():
-        os.utime(directory, (1, 1))
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -10,25 +9,13 @@ import trio
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import corruption_checks
-from p2pmods.store.datadir import fs
-from tests.store.samples import WIDGET, content_of, key, put, put_all
+from tests.store.samples import WIDGET, content_of, flip_bit, key, put, put_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.store.store import Store
     from tests.clocks import ManualClock
-
-
-def flip_bit(store: Store, file: FileKey) -> None:
-    """Flip one bit without changing the recorded fingerprint, as bit rot would."""
-    row = store._core.rows.get(file)
-    assert row is not None
-    data = bytearray(row.path.read_bytes())
-    data[len(data) // 2] ^= 0x10
-    row.path.write_bytes(data)
-    store._core.rows.put(replace(row, fingerprint=fs.fingerprint(row.path.lstat())))
-    assert store.get_nowait(file) is not None or row.synthesized
 
 
 async def test_bit_rot_is_detected_and_the_file_removed(

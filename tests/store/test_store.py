@@ -19,7 +19,7 @@ from p2pmods.store.files import quarantine
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
 from tests.store.opening import open_store
-from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all, verified
+from tests.store.samples import PROOF, UPSTREAM, WIDGET, audit, content_of, key, put, put_all, read, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,23 +31,11 @@ if TYPE_CHECKING:
 STRAY = ModuleVersion("example.com/stray", "v1.0.0")
 
 
-def read(store: Store, file: FileKey) -> bytes:
-    stored = store.get_nowait(file)
-    assert stored is not None
-    descriptor = store.open_file(stored)
-    with os.fdopen(descriptor, "rb") as stream:
-        return stream.read()
-
-
 def damage(path: Path, offset: int = 10) -> None:
     data = bytearray(path.read_bytes())
     data[offset] ^= 0x01
     path.write_bytes(data)
     os.utime(path, (1, 1))  # The kernel's clock may not have ticked since the commit.
-
-
-def audit(data: Path) -> list[dict[str, object]]:
-    return [json.loads(line) for line in (data / "audit.jsonl").read_text().splitlines()]
 
 
 async def test_committed_file_is_returned_byte_for_byte(store: Store) -> None:

@@ -35,7 +35,7 @@ from p2pmods.protocol.roles.machine import Roles
 from p2pmods.proxy.fetch.peers import client
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.store.store import Store
-from tests.mesh.test_two_nodes import download
+from tests.mesh.downloads import download
 from tests.world import open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:

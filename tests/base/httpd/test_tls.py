@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 import trio
 import trio.testing
-import trustme
 from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
 from p2pmods.base.httpd.certificate import CertificateError, ServerCertificate
 from p2pmods.base.httpd.message import FileBody, HttpExchange, Request, Response
 from p2pmods.base.httpd.parser import ServerLimits
+from tests.base.httpd.certificates import CA, client_context, issue
 from tests.base.httpd.world import HOST, Client, RunningServer, hello, serving
 from tests.polling import wait_until
 
@@ -27,23 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-CA = trustme.CA()
 SHORT = 0.05  # seconds
 CONTENT = Random(0).randbytes(1 << 20) * 12  # more than the socket buffers hold
-
-
-def issue(directory: Path, **options: Any) -> tuple[Path, Path]:
-    """Write a new certificate for localhost and its key, and return both files."""
-    issued, cert, key = CA.issue_cert("localhost", "127.0.0.1", **options), directory / "cert", directory / "key"
-    issued.cert_chain_pems[0].write_to_path(cert)
-    issued.private_key_pem.write_to_path(key)
-    return cert, key
-
-
-def client_context() -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    CA.configure_trust(context)
-    return context
 
 
 @pytest.fixture

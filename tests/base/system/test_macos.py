@@ -11,8 +11,8 @@ import pytest
 
 from p2pmods.base.system import macos
 from p2pmods.node.control.health import find_problems
-from tests.cli.commands.health.test_doctor import make_report
-from tests.mesh.discovery.test_mdns import announced, loopback_addresses, next_hint, tag  # noqa: F401 - a fixture
+from tests.cli.commands.health.status_report import make_report
+from tests.mesh.discovery.announcements import announced, loopback_addresses, next_hint
 from tests.polling import wait_until
 
 
@@ -26,16 +26,16 @@ class Denied(socket.socket):
         raise OSError(errno.EHOSTUNREACH, macos.NO_ROUTE)
 
 
-async def test_doctor_names_the_permission_and_discovery_works_once_granted(monkeypatch, tag):  # noqa: F811
+async def test_doctor_names_the_permission_and_discovery_works_once_granted(monkeypatch, mdns_tag):
     simulate_macos(monkeypatch, "24.1.0")
     monkeypatch.setattr(macos, "socket", SimpleNamespace(**vars(socket) | {"socket": Denied}))
-    async with announced(tag, 4001) as (ann, _):
+    async with announced(mdns_tag, 4001) as (ann, _):
         await wait_until(lambda: ann.statistics().problem)
         (problem,) = find_problems(make_report(health__mdns=ann.statistics().problem))
         assert "Privacy & Security > Local Network" in problem.advice
         monkeypatch.setattr(macos, "socket", socket)
         ann.on_network_changed(loopback_addresses(4001))
-        async with announced(tag, 4002) as (_, bobs_id):
+        async with announced(mdns_tag, 4002) as (_, bobs_id):
             assert (await next_hint(ann))[0] == bobs_id
 
 

@@ -7,9 +7,9 @@ import trio
 
 from p2pmods.base.errors import PeerRefused
 from p2pmods.config.policy.marks import MarkState
-from p2pmods.config.policy.rules import Rules, parse_rules
 from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
 from tests.builds.buildcache.team import HIGH, LOW, SHARED, Team
+from tests.config.config_files import configure, deny
 from tests.world import open_cluster, zip_h1
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]
@@ -54,26 +54,26 @@ async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_
         assert await obtainable(bob, ann, high, source_tag(bob.id, str(LOW), h1[LOW])) == SHARED
 
 
+@pytest.mark.usefixtures("reload_at_once")
 async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(team, ann):
     bob = await team.machine("bob")
     for module in (LOW, HIGH):
         await ann.client.http.get(f"/sumdb/{team.cluster.world.log.name}/lookup/{module}")
-    store, rules = ann.client.node.store, Rules(parse_rules([LOW.path]))
-    store.policy.rules = lambda: rules
+    configure(team.cluster.world, deny(module=LOW.path), "ann")
     assert await obtainable(bob, ann) == {"unicode/utf8"}
-    rules = Rules()
+    configure(team.cluster.world, "", "ann")
     assert await obtainable(bob, ann) == SHARED
     withdraw(ann, LOW)
     assert await obtainable(bob, ann) == {"unicode/utf8"}
 
 
 @pytest.mark.parametrize("is_denied", [False, True])
+@pytest.mark.usefixtures("reload_at_once")
 async def test_packages_of_a_refused_module_are_evicted_and_not_downloaded_again(team, ann, is_denied):
     bob = await team.machine("bob")
     assert (await bob.get_build())["taken"] == 3
     if is_denied:
-        rules = Rules(allow=parse_rules([HIGH.path]))
-        bob.client.node.store.policy.rules = lambda: rules
+        configure(team.cluster.world, f'allow = ["{HIGH.path}"]', "bob")
     else:
         withdraw(bob, LOW)
     await bob.get_build()

@@ -10,8 +10,8 @@ import trio
 
 from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from tests.builds.buildcache.team import GO, SHARED, wait_for_go
-from tests.mesh.test_private_swarms import OFFICE, join, members
-from tests.node.api.test_mesh_control import metric
+from tests.mesh.private_swarms import OFFICE, join, members
+from tests.node.api.clients import metric
 from tests.polling import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 from p2pmods.builds.projects.limits import ProjectLimits
-from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
+from tests.sessions import go_sum
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.go.gomod.module import ModuleVersion
 
 QUICK = ProjectLimits(follow_interval=0.2, poll_interval=0.1, quiet_duration=0, reread_interval=2)
+HASH = f"h1:{'A' * 43}="
 
 
 def make_quick(world):
@@ -46,3 +53,11 @@ async def wait_summary(node, condition):
         return summary if condition(summary) else None
 
     return await wait_until(check, interval=0.1)
+
+
+def session_request(directory: Path, *modules: ModuleVersion) -> dict[str, Any]:
+    """Write a project, and return the session request that `p2pmods run` sends from its directory."""
+    sums = "".join(f"{m.path} {m.version} {HASH}\n{m.path} {m.version}/go.mod {HASH}\n" for m in modules)
+    requires = "".join(f"require {m.path} {m.version}\n" for m in modules)
+    write_files(directory, {"go.mod": f"module example.com/main\ngo 1.21\n{requires}", "go.sum": sums})
+    return {"go_sum": sums, "project": str(directory), "selected": list(map(str, modules))}

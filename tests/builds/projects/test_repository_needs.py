@@ -12,10 +12,8 @@ from p2pmods.builds.projects import refs, repository_needs
 from p2pmods.builds.projects.refs import Ref, worth_keeping
 from p2pmods.builds.projects.registry import BuildSettings, Needs
 from simulations.virtual.git_repos import git
+from tests.builds.projects.desk import contents, module
 from tests.builds.projects.samples import write_files
-from tests.builds.projects.test_follower import contents, desk, module
-
-__all__ = ["desk"]
 
 pytestmark = pytest.mark.posix("the tests run Git with a Unix PATH")
 

@@ -33,8 +33,8 @@ from p2pmods.go.gocmd.toolchain_selection import LocalGo
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
 from simulations.virtual.git_repos import git
+from tests.builds.projects.desk import H1, module
 from tests.builds.projects.samples import QUICK, write_files
-from tests.builds.projects.test_follower import H1, module
 from tests.scripts import require_git
 from tests.seeds import seeds
 

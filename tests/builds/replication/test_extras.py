@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
 
 import pytest
@@ -10,36 +9,31 @@ import pytest
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
-from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
-from tests.builds.replication.test_keeper import GADGET, has
-from tests.builds.replication.test_team import AGREED, announced, catalogs_of, start, wait_copies, wait_private_copy
-from tests.mesh.team.test_secret_rotation import team_mesh
-from tests.mesh.test_manifests import LIB
-from tests.mesh.transfer.test_by_hash import command, go_sum
-from tests.node.api.test_go_sessions import go
+from tests.builds.replication.releases import NEW_LIB, WITH_GIT, release
+from tests.builds.replication.replicas import (
+    AGREED,
+    GADGET,
+    announced,
+    catalogs_of,
+    has,
+    start,
+    wait_copies,
+    wait_private_copy,
+)
+from tests.go_commands import go
+from tests.mesh.private_modules import LIB
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
-from tests.scripts import require_git
+from tests.sessions import command, go_sum
 from tests.world import WIDGET, noise
 
 pytestmark = pytest.mark.slow
-
-NEW_LIB = ModuleVersion(LIB.path, "v1.9.0")
-WITH_GIT = {"PATH": os.environ["PATH"], "GOENV": "off"}
 
 
 def publish_many(world, count, size):
     modules = [ModuleVersion(f"example.org/m{number}", "v1.0.0") for number in range(count)]
     return [world.publish(module, noise(size)) for module in modules]
-
-
-def release(world, *modules):
-    """Create the repository `shop`, with one release for each module."""
-    require_git()
-    host = GitHost(world.directory / "git")
-    for number, module in enumerate(modules):
-        host.commit("shop", project_files(world, module), f"v1.{number}.0")
-    return "git/shop"
 
 
 @pytest.mark.go

@@ -14,9 +14,8 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.replication.catalogs import ProjectSet
 from p2pmods.protocol.replication.messages import GetNeeds
 from p2pmods.protocol.replication.needs import Need
-from tests.builds.replication.test_keeper import GADGET, has, wait_kept
-from tests.builds.replication.test_team import announced, catalogs_of, start
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
+from tests.builds.replication.replicas import GADGET, announced, catalogs_of, has, start, wait_kept
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
 from tests.polling import wait_until
 from tests.world import WIDGET, noise, zip_h1
 

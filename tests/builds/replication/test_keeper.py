@@ -11,25 +11,17 @@ import trio
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values import DiskLimit
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.store.limits import StoreLimits
-from p2pmods.testing import upstream_faults
+from simulations import upstream_faults
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
-from tests.mesh.transfer.test_by_hash import fill_module_cache
+from tests.builds.replication.replicas import GADGET, has, wait_kept
 from tests.polling import wait_until
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, noise
 
-GADGET = ModuleVersion("example.org/acme/gadget", "v1.0.0")
 SECRET = ModuleVersion("corp.example/lib", "v1.0.0")
 QUICK_RETRIES = replace(QUICK, poll_interval=0.02)  # The first retry of a download comes after four intervals.
-
-
-def has(node, module, kind="zip"):
-    return node.node.store.has(FileKey(module, FileKind(kind)))
-
-
-async def wait_kept(node, module):
-    await wait_until(lambda: all(has(node, module, kind) for kind in ("info", "mod", "zip")))
 
 
 async def test_new_needs_arrive_with_their_records_before_any_request(world, cluster):

@@ -3,51 +3,32 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from random import Random
 
 import pytest
 import trio
 
-from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.store.trust.manifest import ANY_SIGNER
-from p2pmods.testing.modzips import make_module_zip
 from tests.builds.projects.samples import add_project, project_files, write_files
-from tests.builds.replication.test_team import start
-from tests.mesh.test_manifests import LIB
-from tests.node.api.test_go_sessions import go, project
+from tests.builds.replication.releases import publish_tool
+from tests.builds.replication.replicas import start, wait_offered
+from tests.go_commands import go, project
+from tests.mesh.private_modules import LIB
 from tests.polling import wait_until
-from tests.world import WIDGET, zip_h1
+from tests.world import WIDGET
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_prefetch")]
 
 NEWER_LIB = ModuleVersion(LIB.path, "v1.3.0")
 
 
-def publish_tool(world, module):
-    """Publish a version with the packages `sub` and `cmd/tool`. All versions of a module have the same go.mod."""
-    mod = f"module {module.path}\n".encode()
-    files = {"go.mod": mod, "sub/a.go": b"package sub\n", "cmd/tool/a.go": b"package main\n\nfunc main() {}\n"}
-    world.zips[module] = make_module_zip(module, files)
-    world.upstream.add(module, world.zips[module], mod=mod)
-    if not module.path.startswith("corp.example"):
-        world.log.add(module, zip_h1(module, world.zips[module]), hash_go_mod(mod))
-    return module
-
-
 async def strict_token(node):
     return (await node.control("POST", "sessions", {"strict": True}))["token"]
-
-
-async def wait_offered(node, module, kinds=(FileKind.MOD, FileKind.ZIP)):
-    """Wait until the team's directory knows who has these files of a public module."""
-    for kind in kinds:
-        await wait_until(partial(node.node.swarms.meshes()[1].lookups.locate, FileKey(module, kind)))
 
 
 async def copy_lib(world, cluster):

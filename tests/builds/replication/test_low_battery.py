@@ -7,17 +7,16 @@ import pytest
 from p2pmods.builds.replication.copier import Copier
 from p2pmods.cli.report.mesh import uploads_text
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.testing.upstream_faults import status
+from simulations.upstream_faults import status
 from tests.builds.projects.samples import add_project, write_files
-from tests.builds.replication.test_keeper import has
-from tests.builds.replication.test_lookups import publish_tool, wait_offered
-from tests.builds.replication.test_team import start, wait_copies, wait_private_copy
+from tests.builds.replication.releases import publish_tool
+from tests.builds.replication.replicas import has, start, wait_copies, wait_offered, wait_private_copy
 from tests.config.conditions import set_conditions
-from tests.mesh.team.test_secret_rotation import team_mesh
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
-from tests.mesh.transfer.test_by_hash import command, go_sum
-from tests.node.api.test_go_sessions import go
+from tests.go_commands import go
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
 from tests.world import WIDGET
 
 pytestmark = pytest.mark.slow

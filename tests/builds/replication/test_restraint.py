@@ -15,14 +15,12 @@ from p2pmods.builds.replication.replicator import Replicator
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.sources.upstream.errors import Unresponsive
 from tests.builds.projects.samples import add_project
-from tests.builds.replication.test_extras import NEW_LIB, WITH_GIT, release
-from tests.builds.replication.test_keeper import GADGET, has
-from tests.builds.replication.test_lookups import wait_offered
-from tests.builds.replication.test_team import start, wait_private_copy
-from tests.mesh.team.test_secret_rotation import team_mesh
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
+from tests.builds.replication.releases import NEW_LIB, WITH_GIT, release
+from tests.builds.replication.replicas import GADGET, has, start, wait_offered, wait_private_copy
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
-from tests.proxy.fetch.test_upstream_block_check import MALWARE, WIDGET_PREFIX, open_alarms
+from tests.proxy.fetch.malware import MALWARE, WIDGET_PREFIX, open_alarms
 from tests.world import WIDGET, noise
 
 pytestmark = pytest.mark.slow

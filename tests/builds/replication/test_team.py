@@ -16,48 +16,25 @@ from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.mesh.team.roster import catalogs_path
 from p2pmods.protocol.transfer.survey_messages import Survey
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
-from tests.builds.replication.test_keeper import GADGET, has, wait_kept
-from tests.mesh.team.test_secret_rotation import team_mesh
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
-from tests.mesh.test_private_swarms import join, wait_members
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.builds.replication.replicas import (
+    AGREED,
+    GADGET,
+    announced,
+    catalogs_of,
+    has,
+    start,
+    wait_copies,
+    wait_kept,
+    wait_private_copy,
+)
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, noise
 
 pytestmark = pytest.mark.slow
-
-AGREED = replace(TEAM, replicates=True)
-
-
-async def start(cluster, name, *others, team=AGREED, **settings):
-    """Start a teammate that has run `p2pmods join`, and that downloads private modules from a corporate proxy."""
-    own = {"swarm": f"{name}:{TEAM.secret.hex()}", "no_proxy": "", "no_sumdb": "corp.example", "replicate": "auto"}
-    client = await cluster.start(name, **{**own, **settings})
-    await join(client, *others, swarm=team)
-    await wait_members(client, len(others), TEAM.name)
-    return client
-
-
-async def wait_copies(node, total, online=None):
-    expected = total, online or total
-    return await wait_summary(node, lambda summary: (summary["min_copies"], summary["min_online"]) == expected)
-
-
-async def wait_private_copy(node):
-    store = node.node.store
-    await wait_until(lambda: len(store.pinned.files_for(LIB)) == 2)
-    await wait_until(lambda: (kept := store.copied_manifests.read(LIB)) and kept.manifest.zip_h1)
-
-
-def catalogs_of(node):
-    """Return the node's catalogs of the team, or None until its background task has loaded them."""
-    team = node.node.commands.projects.team._exchange.teams.get(TEAM.name)
-    return team and team.catalogs
-
-
-def announced(node):
-    catalogs = catalogs_of(node)
-    return {need.name for item in catalogs.sets.values() for need in item.needs} if catalogs else set()
 
 
 @pytest.fixture

@@ -9,10 +9,10 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.sources.upstream.errors import Unreachable, Unresponsive
 from p2pmods.sources.upstream.goproxy_list import Upstream
 from tests.builds.projects.samples import add_project
-from tests.builds.replication.test_team import start, wait_private_copy
-from tests.mesh.test_manifests import LIB, fetch_statuses
-from tests.node.api.test_go_sessions import go, project
-from tests.node.api.test_prefix_search import CHILD, PARENT, importing, publish
+from tests.builds.replication.replicas import start, wait_private_copy
+from tests.go_commands import go, project
+from tests.mesh.private_modules import LIB, fetch_statuses
+from tests.node.api.nested_modules import CHILD, PARENT, importing, publish
 from tests.polling import wait_until
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,7 @@ import trio
 from p2pmods.builds.sessions import build_processes
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import QUICK
-from tests.node.api.test_go_sessions import go, project
+from tests.go_commands import go, project
 from tests.polling import wait_until
 from tests.world import WIDGET
 

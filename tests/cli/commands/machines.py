@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 from typing import TYPE_CHECKING
 
@@ -11,12 +12,17 @@ import trio
 
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.installer.service.managers import Background
+from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.sandbox import CONFIG_HOME, Sandbox, User
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.cli.runner import CommandResult
+SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")  # `go` resolves this path without contacting the host.
+TEAM = PrivateSwarm("office", b"\x5a" * 32, patterns=Patterns("git.corp.example"))
 
 
 class Machine(User):
@@ -78,3 +84,22 @@ class Machine(User):
     def node(self) -> RunningNode | None:
         """Return the running node. It has a new token after each start."""
         return find_node(self.data)
+
+
+async def create_team(ann, *flags):
+    """Return the invite and the recovery code."""
+    output = await ann.set_up("team", "create", "office", *flags)
+    return output.splitlines()[-1].removeprefix("p2pmods join "), re.search(r"(\w{4}-){7}\w{4}", output)[0]
+
+
+async def succeeds(user, *arguments, **env):
+    done = await user.run(*arguments, **env)
+    assert done.status == 0, done
+    return done.out
+
+
+async def fails(user, *arguments, **env):
+    done = await user.run(*arguments, **env)
+    assert done.status != 0
+    assert "Traceback" not in done.err
+    return done.err

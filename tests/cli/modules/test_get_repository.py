@@ -14,7 +14,7 @@ import trio
 from p2pmods.cli.modules import get_repository
 from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
-from p2pmods.testing import upstream_faults
+from simulations import upstream_faults
 from tests.cli.module_files import ModuleFiles, contents
 from tests.cli.sandbox import read_until
 from tests.shells import Student

@@ -16,7 +16,7 @@ import trio
 
 from p2pmods.cli import tempdirs
 from p2pmods.cli.terminal.status_bar import BottomRow
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import GREET, Sandbox
 

@@ -122,3 +122,24 @@ def _codes(lengths: dict[int, int]) -> dict[int, tuple[int, int]]:
         codes[symbol] = (int(f"{code:0{length}b}"[::-1], 2), length)
         code, previous = code + 1, length
     return codes
+
+
+def deflate_incomplete_codes(content: bytes) -> bytes:
+    """Deflate `content` with an incomplete set of Huffman codes, in which each symbol has five bits."""
+    symbols = sorted({*content, 256})
+    bits = [1, 0, 1]  # the final block, with dynamic Huffman codes
+
+    def put(value: int, count: int) -> None:
+        bits.extend(value >> i & 1 for i in range(count))
+
+    for value, count in ((0, 5), (0, 5), (6, 4)):  # 257 symbols, one distance code, ten code length codes
+        put(value, count)
+    for length in (16, 17, 18, 0, 8, 7, 9, 6, 10, 5):
+        put(length in (0, 5), 3)
+    for symbol in range(257):
+        put(symbol in symbols, 1)
+    put(0, 1)  # no distance
+    for symbol in (*content, 256):
+        bits.extend(symbols.index(symbol) >> i & 1 for i in reversed(range(5)))
+    bits += [0] * (-len(bits) % 8)
+    return bytes(sum(bit << i for i, bit in enumerate(bits[at : at + 8])) for at in range(0, len(bits), 8))

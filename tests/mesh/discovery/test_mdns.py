@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 import socket
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -17,7 +15,7 @@ import zeroconf.asyncio
 from p2pmods.base.errors import describe_error
 from p2pmods.config.values import Address
 from p2pmods.mesh.discovery import mdns as mdns_module
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, LocalAddresses, read_interfaces, select_addresses
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.mdns import (
     MAX_QUEUED_HINTS,
     Hint,
@@ -27,51 +25,15 @@ from p2pmods.mesh.discovery.mdns import (
     txt_record,
 )
 from p2pmods.mesh.limits import DiscoveryLimits
-from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
+from tests.mesh.discovery.announcements import TIMEOUT, announced, loopback_addresses, next_hint, random_node_id
 from tests.mesh.samples import captured_log, interface
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
+    from collections.abc import Callable, Iterator
 
-TIMEOUT = 20.0  # seconds; each step normally takes about 0.1 s
 NO_LAN = select_addresses([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
-
-
-def loopback_addresses(port: int) -> LocalAddresses:
-    return select_addresses(read_interfaces(), "127.0.0.1", port)
-
-
-def random_node_id() -> str:
-    """Return a unique node ID, because tests run in parallel."""
-    return id_from_public_key(secrets.token_bytes(32))
-
-
-@pytest.fixture
-def tag(monkeypatch: pytest.MonkeyPatch) -> str:
-    """A new swarm's tag. It gets its own service type too, so that other tests cannot use up its rate limits."""
-    monkeypatch.setattr(mdns_module, "SERVICE", f"_t{secrets.token_hex(6)}._tcp.local.")
-    return secrets.token_hex(8)
-
-
-@asynccontextmanager
-async def announced(
-    tag: str, port: int, on_goodbye: Callable[[str], None] = lambda _node: None, **limits: Any
-) -> AsyncIterator[tuple[Mdns, str]]:
-    """Run a node that announces itself on the loopback interface, and yield it with its ID."""
-    node_id = random_node_id()
-    mdns = Mdns(node_id, tag, DiscoveryLimits(**limits), on_goodbye=on_goodbye)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(mdns.run, loopback_addresses(port))
-        yield mdns, node_id
-        nursery.cancel_scope.cancel()
-
-
-async def next_hint(mdns: Mdns) -> tuple[str, Address]:
-    with trio.fail_after(TIMEOUT):
-        hint = await mdns.hints.receive()
-    return hint.node_id, hint.addresses[0]
 
 
 class Forger:
@@ -103,45 +65,49 @@ def forger() -> Iterator[Forger]:
         yield forger
 
 
-async def test_two_nodes_on_one_machine_find_each_other(tag: str) -> None:
-    async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (bob, bobs_id):
+async def test_two_nodes_on_one_machine_find_each_other(mdns_tag: str) -> None:
+    async with announced(mdns_tag, 4001) as (ann, anns_id), announced(mdns_tag, 4002) as (bob, bobs_id):
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
         assert await next_hint(bob) == (anns_id, Address("127.0.0.1", 4001))
 
 
-async def test_swarms_do_not_see_each_other(tag: str) -> None:
-    async with announced(tag, 4001) as (ann, _), announced(f"{tag}x", 4002), announced(tag, 4003) as (_, eves_id):
+async def test_swarms_do_not_see_each_other(mdns_tag: str) -> None:
+    async with (
+        announced(mdns_tag, 4001) as (ann, _),
+        announced(f"{mdns_tag}x", 4002),
+        announced(mdns_tag, 4003) as (_, eves_id),
+    ):
         assert await next_hint(ann) == (eves_id, Address("127.0.0.1", 4003))
         assert ann.statistics().hints == 1
 
 
-async def test_node_is_found_again_after_its_address_changes(tag: str) -> None:
-    async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (bob, bobs_id):
+async def test_node_is_found_again_after_its_address_changes(mdns_tag: str) -> None:
+    async with announced(mdns_tag, 4001) as (ann, _), announced(mdns_tag, 4002) as (bob, bobs_id):
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
         bob.on_network_changed(loopback_addresses(4003))
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4003))
 
 
-async def test_node_finds_the_others_again_after_a_network_change(tag: str) -> None:
-    async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (_, bobs_id):
+async def test_node_finds_the_others_again_after_a_network_change(mdns_tag: str) -> None:
+    async with announced(mdns_tag, 4001) as (ann, _), announced(mdns_tag, 4002) as (_, bobs_id):
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
         ann.on_network_changed(loopback_addresses(4001))  # as after a resume from sleep
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
 
 
-async def test_the_goodbye_of_a_stopping_node_is_reported(tag: str) -> None:
+async def test_the_goodbye_of_a_stopping_node_is_reported(mdns_tag: str) -> None:
     goodbyes: list[str] = []
-    async with announced(tag, 4001, goodbyes.append) as (ann, _):
-        async with announced(tag, 4002) as (_, bob):
+    async with announced(mdns_tag, 4001, goodbyes.append) as (ann, _):
+        async with announced(mdns_tag, 4002) as (_, bob):
             await next_hint(ann)
         await wait_until(lambda: bob in goodbyes)
 
 
-async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
+async def test_stopping_node_withdraws_its_announcement(mdns_tag: str) -> None:
     removed = trio.Event()
     token = trio.lowlevel.current_trio_token()
-    async with announced(tag, 4001) as (ann, _):
-        async with announced(tag, 4002) as (_, bobs_id):
+    async with announced(mdns_tag, 4001) as (ann, _):
+        async with announced(mdns_tag, 4002) as (_, bobs_id):
             await next_hint(ann)
 
             class Listener(zeroconf.ServiceListener):
@@ -166,52 +132,52 @@ async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
     watcher.close()
 
 
-async def test_own_and_malformed_announcements_are_ignored(tag: str, forger: Forger) -> None:
-    async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (_, bobs_id):
+async def test_own_and_malformed_announcements_are_ignored(mdns_tag: str, forger: Forger) -> None:
+    async with announced(mdns_tag, 4001) as (ann, anns_id), announced(mdns_tag, 4002) as (_, bobs_id):
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        forger.announce(anns_id, txt_record(tag))
-        forger.announce("printer", txt_record(tag))
-        forger.announce(eve := random_node_id(), txt_record(tag), name=eve[:-4].encode() + b"\x1b[2J")
-        forger.announce(eve := random_node_id(), txt_record(tag), name=eve[:-2].encode() + b"\xff\x00")
-        forger.announce(random_node_id(), txt_record(tag), port=0)
-        forger.announce(random_node_id(), txt_record(tag), host="8.8.8.8")
-        forger.announce(random_node_id(), {**txt_record(tag), "x": b"y" * 200, "z": b"y" * 200})
-        forger.announce(random_node_id(), {"s": tag})
+        forger.announce(anns_id, txt_record(mdns_tag))
+        forger.announce("printer", txt_record(mdns_tag))
+        forger.announce(eve := random_node_id(), txt_record(mdns_tag), name=eve[:-4].encode() + b"\x1b[2J")
+        forger.announce(eve := random_node_id(), txt_record(mdns_tag), name=eve[:-2].encode() + b"\xff\x00")
+        forger.announce(random_node_id(), txt_record(mdns_tag), port=0)
+        forger.announce(random_node_id(), txt_record(mdns_tag), host="8.8.8.8")
+        forger.announce(random_node_id(), {**txt_record(mdns_tag), "x": b"y" * 200, "z": b"y" * 200})
+        forger.announce(random_node_id(), {"s": mdns_tag})
         last = random_node_id()
-        forger.announce(last, txt_record(tag))
+        forger.announce(last, txt_record(mdns_tag))
         assert await next_hint(ann) == (last, Address("127.0.0.1", 4666))
         assert ann.statistics().problem == ""
 
 
 @pytest.mark.slow
-async def test_real_node_is_found_despite_a_flood(tag: str, forger: Forger) -> None:
-    async with announced(tag, 4001) as (ann, anns_id):
-        async with announced(tag, 4002) as (bob, _):
+async def test_real_node_is_found_despite_a_flood(mdns_tag: str, forger: Forger) -> None:
+    async with announced(mdns_tag, 4001) as (ann, anns_id):
+        async with announced(mdns_tag, 4002) as (bob, _):
             await next_hint(ann)
             await next_hint(bob)
         for _ in range(500):
-            forger.announce(random_node_id(), txt_record(tag))
+            forger.announce(random_node_id(), txt_record(mdns_tag))
         await wait_until(lambda: ann.statistics().dropped > 0)
         assert ann.hints.statistics().current_buffer_used <= MAX_QUEUED_HINTS
-        async with announced(tag, 4003) as (eve, _):
+        async with announced(mdns_tag, 4003) as (eve, _):
             with trio.fail_after(TIMEOUT):
                 while (await next_hint(eve))[0] != anns_id:
                     pass
         assert ann.statistics().problem == ""
 
 
-async def test_lookups_during_a_flood_are_rate_limited(tag: str, forger: Forger) -> None:
-    async with announced(tag, 4001) as (eve, _), announced(tag, 4003):
+async def test_lookups_during_a_flood_are_rate_limited(mdns_tag: str, forger: Forger) -> None:
+    async with announced(mdns_tag, 4001) as (eve, _), announced(mdns_tag, 4003):
         await next_hint(eve)
-        async with announced(tag, 4002, announcements_burst=2, announcements_per_second=0) as (ann, _):
+        async with announced(mdns_tag, 4002, announcements_burst=2, announcements_per_second=0) as (ann, _):
             await next_hint(ann)
             for _ in range(10):
-                forger.announce(random_node_id(), txt_record(tag))
+                forger.announce(random_node_id(), txt_record(mdns_tag))
             await wait_until(lambda: eve.statistics().hints == 12)
             assert ann.statistics().hints <= 2
 
 
-async def test_address_queries_are_limited(tag: str, forger: Forger, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_address_queries_are_limited(mdns_tag: str, forger: Forger, monkeypatch: pytest.MonkeyPatch) -> None:
     queries: list[str] = []
     known: list[str] = []
 
@@ -225,17 +191,20 @@ async def test_address_queries_are_limited(tag: str, forger: Forger, monkeypatch
             await asyncio.sleep(3600)
             return False
 
-    async with announced(tag, 4001) as (ann, _), announced(tag, 4002):
+    async with announced(mdns_tag, 4001) as (ann, _), announced(mdns_tag, 4002):
         await next_hint(ann)
         monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceInfo", UnresponsiveServiceInfo)
         for _ in range(40):
-            forger.announce(random_node_id(), txt_record(tag))
+            forger.announce(random_node_id(), txt_record(mdns_tag))
         await wait_until(lambda: len(known) >= 80)  # Both nodes check their caches.
     assert len(queries) == 2 * DiscoveryLimits().max_queries
 
 
-async def test_announcements_are_resolved_again_later(tag: str) -> None:
-    async with announced(tag, 4001, recheck_interval=0.05) as (ann, _), announced(tag, 4002) as (_, bobs_id):
+async def test_announcements_are_resolved_again_later(mdns_tag: str) -> None:
+    async with (
+        announced(mdns_tag, 4001, recheck_interval=0.05) as (ann, _),
+        announced(mdns_tag, 4002) as (_, bobs_id),
+    ):
         for _ in range(5):
             assert (await next_hint(ann))[0] == bobs_id
 
@@ -281,12 +250,12 @@ class FailingZeroconf:
     "error", [OSError(98, "Address already in use"), RuntimeError("no adapter"), AssertionError("a fault")], ids=repr
 )
 async def test_missing_multicast_is_logged_once_and_retried(
-    tag: str, error: Exception, monkeypatch: pytest.MonkeyPatch
+    mdns_tag: str, error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failing = FailingZeroconf(error)
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", failing)
     logs = captured_log(monkeypatch, mdns_module)
-    async with announced(tag, 4001, retry_delay=0.001) as (ann, _):
+    async with announced(mdns_tag, 4001, retry_delay=0.001) as (ann, _):
         await wait_until(lambda: failing.calls >= 3)
         assert ann.statistics().problem == describe_error(error)
     assert [entry["log_level"] for entry in logs if entry["log_level"] != "debug"] == ["warning"]
@@ -304,31 +273,31 @@ class ZeroconfWithoutInterfaces:
     async def async_close(self) -> None: ...
 
 
-async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interfaces_without_multicast_are_reported(mdns_tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", ZeroconfWithoutInterfaces)
-    async with announced(tag, 4001) as (ann, _):
+    async with announced(mdns_tag, 4001) as (ann, _):
         await wait_until(lambda: ann.statistics().problem == "no network interface supports multicast")
         monkeypatch.undo()
         ann.on_network_changed(loopback_addresses(4001))
-        async with announced(tag, 4002) as (_, bobs_id):
+        async with announced(mdns_tag, 4002) as (_, bobs_id):
             assert (await next_hint(ann))[0] == bobs_id
             await wait_until(
                 lambda: not ann.statistics().problem
             )  # A hint can arrive before the announcement is out.
 
 
-async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
-    mdns = Mdns(random_node_id(), tag, DiscoveryLimits())
+async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, mdns_tag: str) -> None:
+    mdns = Mdns(random_node_id(), mdns_tag, DiscoveryLimits())
     with trio.move_on_after(10 * DiscoveryLimits().retry_delay):
         await mdns.run(NO_LAN)
     assert "no network interface" in mdns.statistics().problem
 
 
-async def test_node_responds_to_queries_only_while_it_announces_itself(tag: str) -> None:
-    async with announced(tag, 4001) as (ann, anns_id):
+async def test_node_responds_to_queries_only_while_it_announces_itself(mdns_tag: str) -> None:
+    async with announced(mdns_tag, 4001) as (ann, anns_id):
         ann.set_effort(DiscoveryEffort(announces=False, listens=False))
         await wait_until(lambda: ann._session is None)
-        async with announced(tag, 4002) as (bob, bobs_id):
+        async with announced(mdns_tag, 4002) as (bob, bobs_id):
             ann.set_effort(DiscoveryEffort(announces=False))
             assert (await next_hint(ann))[0] == bobs_id
             assert bob.statistics().hints == 0

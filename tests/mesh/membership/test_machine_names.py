@@ -17,8 +17,8 @@ from p2pmods.mesh.messages import Identify
 from p2pmods.protocol.roles import discovery_effort
 from p2pmods.protocol.wire.codec import decode, encode
 from tests.mesh.link_pools import open_link_pools
+from tests.mesh.private_swarms import join, wait_members
 from tests.mesh.samples import ANN, BOB, EVE
-from tests.mesh.test_private_swarms import join, wait_members
 from tests.polling import wait_until
 
 if TYPE_CHECKING:

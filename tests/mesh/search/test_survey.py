@@ -20,31 +20,21 @@ from p2pmods.protocol.transfer.survey_messages import Survey, SurveyAck, SurveyA
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from tests.builds.projects.samples import add_project, make_quick
-from tests.builds.replication import test_team
+from tests.builds.replication import replicas
 from tests.mesh.hostile_peer import never_responding
+from tests.mesh.private_modules import LIB, fetch_statuses, start, start_behind, team_mesh
 from tests.mesh.samples import BOB
-from tests.mesh.test_leaves import _leaves_refuse_connections  # noqa: F401 - Leo and Mia accept no connections.
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
-from tests.mesh.transfer.test_by_hash import check, command, fill_module_cache, go_sum
 from tests.polling import wait_until
+from tests.sessions import check, command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, open_cluster, quick_zip
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("leaves_refuse_connections")]
 
 
 @pytest.fixture(autouse=True)
 def _nobody_has_neighbors(monkeypatch):
     monkeypatch.setattr("p2pmods.mesh.membership.fallback_peers.MAX_NEIGHBORS", 0)
-
-
-def team_mesh(client):
-    return next(mesh for mesh in client.node.swarms.meshes() if mesh.swarm.name == TEAM.name)
-
-
-async def start_behind(cluster, name, director, **settings):
-    client = await start(cluster, name, director, **settings)
-    await wait_until(lambda: director.node_id in team_mesh(client).lookups.other_directors)
-    return client
 
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["current holder", "holder without surveys"])
@@ -112,8 +102,8 @@ async def test_catalogs_reach_members_that_are_nobodys_neighbor_and_have_none_of
     make_quick(world)
     world.publish(LIB, recorded=False)
     async with open_cluster(world) as cluster:
-        ann = await test_team.start(cluster, "ann")
-        others = [await test_team.start(cluster, name, ann, replicate="own") for name in ("bob", "leo")]
+        ann = await replicas.start(cluster, "ann")
+        others = [await replicas.start(cluster, name, ann, replicate="own") for name in ("bob", "leo")]
         assert await fetch_statuses(ann) == {200}
         await add_project(world, ann, LIB)
         await wait_until(lambda: all(ann.node_id in team_mesh(other).holders.announced(LIB) for other in others))

@@ -35,8 +35,8 @@ from p2pmods.protocol.membership.messages import (
     Rotate,
 )
 from p2pmods.protocol.wire.codec import decode, encode
-from tests.mesh.team.test_secret_rotation import make_older, rotate, saved_team, start_team, team_mesh
-from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
+from tests.mesh.private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
+from tests.mesh.team.rotation import make_older, rotate, saved_team, start_team, team_mesh
 from tests.polling import wait_until
 
 if TYPE_CHECKING:

@@ -11,117 +11,41 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, parse_invite
+from p2pmods.config.joined_swarms import new_secret, parse_invite
 from p2pmods.config.team_document import SavedDocument, document_path
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.mesh.team import document_sync
-from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.membership.messages import NewSecret
-from p2pmods.protocol.team.edits import root_key
 from p2pmods.protocol.team.entries import MAX_DOCUMENT
 from p2pmods.protocol.team.messages import EntriesFollow, GetEntries
 from p2pmods.protocol.team.rolls import Removal
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import read_audit
 from tests.builds.projects.samples import add_project, make_quick
-from tests.builds.replication.test_team import LIB
-from tests.mesh.team.test_secret_rotation import saved_team, team_mesh
-from tests.mesh.test_private_swarms import OFFICE, address, get_zip, wait_members
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
-from tests.polling import TIMEOUT, wait_until
+from tests.mesh.private_modules import LIB
+from tests.mesh.private_swarms import get_zip, wait_members
+from tests.mesh.team.administration import (
+    CODE,
+    DENY,
+    act,
+    create,
+    invite,
+    join,
+    membership,
+    refused,
+    remove,
+    report,
+    start,
+    sync,
+    wait_state,
+    wait_whole,
+)
+from tests.mesh.team.rotation import saved_team, team_mesh
+from tests.polling import wait_until
+from tests.sessions import command, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET
 
-pytestmark = pytest.mark.slow
-
-CODE = "AAAA-BBBB-CCCC-DDDD-EEEE-FFFF-GGGG-HHHH"
-DENY = f'[[deny]]\nmodule = "{WIDGET.path}"\nreason = "SEC-1"\n'
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch):
-    monkeypatch.setattr(document_sync, "MIN_CONTACT_WAIT", 0.0)
-
-
-@pytest.fixture(autouse=True)
-def wait_for_slow_members(monkeypatch):
-    """A member saves the document and opens sockets before it responds, which takes seconds on a busy machine."""
-    monkeypatch.setattr(document_sync, "ROSTER_TIMEOUT", TIMEOUT)
-
-
-async def start(cluster, name, **settings):
-    return await cluster.start(name, **{"swarm": f"{name}s:{OFFICE.secret.hex()}", "name": name, **settings})
-
-
-async def act(client, action, **body):
-    return await client.control("POST", "teams/office", {"action": action, **body})
-
-
-async def refused(client, route, body):
-    headers = {"Authorization": f"Bearer {client.secret}"}
-    response = await client.http.post(f"/-/api/v1/{route}", json=body, headers=headers)
-    assert response.status_code in (400, 409), response.text
-    return response.text
-
-
-async def invite(client, **body):
-    return (await act(client, "invite", **{"lifetime": 3600, **body}))["invite"]
-
-
-async def join(client, text, *via):
-    peers = {"peers": [await address(other, "office") for other in via]} if via else {}
-    await client.control("POST", "swarms", {**parse_invite(text).to_json(), **peers})
-
-
-async def report(client):
-    return await client.control("GET", "teams/office")
-
-
-async def membership(client):
-    return (await report(client))["membership"]
-
-
-async def wait_state(client, state):
-    async def has_state():
-        found = await membership(client)
-        return found if found["state"] == state else None
-
-    return await wait_until(has_state, interval=0.05)
-
-
-def sync(client):
-    return client.node.swarms._administered.syncs["office"]
-
-
-async def wait_whole(*team):
-    """Wait until these nodes are the only members, and are all linked with one secret."""
-    ids = {client.node_id for client in team}
-
-    def is_whole(client):
-        document, mesh = sync(client).document.current, team_mesh(client)
-        is_linked = ids - {client.node_id} <= mesh.links.linked()
-        is_same = document.digest == sync(team[0]).document.current.digest and ids <= document.profiles.keys()
-        return document.members == ids and document.names_secret(mesh.swarm.secret) and is_linked and is_same
-
-    await wait_until(lambda: all(map(is_whole, team)))
-
-
-async def create(cluster, *names, patterns="", **settings):
-    """Return Ann, who creates the team and gets `settings`, the other members, and their invite."""
-    ann = await start(cluster, "ann", **settings)
-    team = PrivateSwarm("office", new_secret(), patterns=Patterns(patterns), team_id=public_bytes(root_key(CODE)))
-    await ann.control("POST", "swarms", team.to_json())
-    await act(ann, "create", code=CODE)
-    text, others = await invite(ann), []
-    for name in names:
-        others.append(await start(cluster, name))
-        await join(others[-1], text)
-    await wait_whole(ann, *others)
-    return ann, *others, text
-
-
-async def remove(client, name):
-    return await client.control("POST", "rotate/office", {"without": name})
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")]
 
 
 async def test_any_member_redeems_a_ticket_that_it_has_never_seen(cluster):

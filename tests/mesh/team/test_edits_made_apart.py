@@ -13,12 +13,12 @@ from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.protocol.membership.messages import GetRoster
-from tests.mesh.team.test_document_sync import (  # noqa: F401 - the last two are fixtures
+from tests.mesh.private_swarms import address, get_zip, wait_members
+from tests.mesh.team.administration import (
     CODE,
     DENY,
     act,
     create,
-    impatient,
     invite,
     join,
     membership,
@@ -27,18 +27,16 @@ from tests.mesh.team.test_document_sync import (  # noqa: F401 - the last two ar
     report,
     start,
     sync,
-    wait_for_slow_members,
     wait_state,
     wait_whole,
 )
-from tests.mesh.team.test_secret_rotation import saved_team, team_mesh
-from tests.mesh.test_private_swarms import address, get_zip, wait_members
-from tests.mesh.transfer.test_by_hash import fill_module_cache
+from tests.mesh.team.rotation import saved_team, team_mesh
 from tests.polling import TIMEOUT, wait_until
 from tests.protocol.team.older_release import OlderView
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")]
 
 OTHER = ModuleVersion("example.com/other", "v1.0.0")
 

@@ -11,26 +11,24 @@ from p2pmods.base.problems import Code
 from p2pmods.config.team_document import document_path, policy_copy_path
 from p2pmods.mesh.team import document_sync
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
-from tests.mesh.team.test_document_sync import (  # noqa: F401
+from tests.mesh.private_swarms import address
+from tests.mesh.team.administration import (
     DENY,
     act,
     create,
-    impatient,
     invite,
     join,
     membership,
     remove,
     start,
     sync,
-    wait_for_slow_members,
     wait_state,
 )
-from tests.mesh.team.test_secret_rotation import saved_team
-from tests.mesh.test_private_swarms import address
+from tests.mesh.team.rotation import saved_team
 from tests.polling import wait_until
 from tests.world import WIDGET
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")]
 
 
 def edit(**changes):

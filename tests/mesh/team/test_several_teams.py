@@ -11,17 +11,11 @@ from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.store.trust.manifest import Signers
-from tests.mesh import test_private_swarms as plain
-from tests.mesh.team.test_document_sync import (  # noqa: F401
-    create,
-    impatient,
-    join,
-    remove,
-    start,
-    wait_for_slow_members,
-    wait_whole,
-)
+from tests.mesh import private_swarms
+from tests.mesh.team.administration import create, join, remove, start, wait_whole
 from tests.polling import wait_until
+
+pytestmark = pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")
 
 LAB = PrivateSwarm("lab", b"\xee" * 32, patterns=Patterns("lab.example"))
 OFFICE_LIB, CACHED, LATER = (
@@ -36,9 +30,9 @@ async def test_removed_machine_still_signs_for_its_other_team(world, cluster):
     eve = await start(cluster, "eve", **private)
     await join(eve, text)
     await wait_whole(ann, eve)
-    await plain.join(ann, swarm=LAB)
-    await plain.join(eve, ann, swarm=LAB)
-    await plain.wait_members(ann, name="lab")
+    await private_swarms.join(ann, swarm=LAB)
+    await private_swarms.join(eve, ann, swarm=LAB)
+    await private_swarms.wait_members(ann, name="lab")
     for module in (OFFICE_LIB, CACHED, LATER):
         world.publish(module, recorded=False)
         for kind in ("mod", "zip"):

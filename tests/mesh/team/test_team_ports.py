@@ -14,7 +14,7 @@ from p2pmods.config.privacy import Privacy
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.mesh.discovery import bind_peer_port
 from p2pmods.node import swarms
-from tests.mesh.test_private_swarms import OFFICE
+from tests.mesh.private_swarms import OFFICE
 from tests.world import wait_until_connected
 
 

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 import socket
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -16,7 +14,6 @@ import trio
 from p2pmods.cli.report.mesh import peers_text, teammates_text
 from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.config.values import Address, parse_address
-from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh import upload_rate
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.limits import MeshLimits
@@ -26,20 +23,21 @@ from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.records import PAUSED
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.proxy.fetch.limits import HeadStartLimits
-from p2pmods.testing.upstream_faults import status
+from simulations.upstream_faults import status
 from tests.builds.projects.samples import add_project, make_quick
-from tests.builds.replication import test_team as replication
-from tests.builds.replication.test_keeper import GADGET
+from tests.builds.replication import replicas
+from tests.builds.replication.replicas import GADGET
 from tests.config.conditions import set_conditions
 from tests.mesh.limits import QUICK_FAILURE
+from tests.mesh.linked_nodes import cache, download, start_linked
+from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
 from tests.mesh.samples import interface
-from tests.mesh.team.test_document_sync import create, impatient, invite, start, sync  # noqa: F401 (a fixture)
-from tests.mesh.team.test_secret_rotation import team_mesh
-from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses
+from tests.mesh.team.administration import create, invite, start, sync
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
-from tests.world import WIDGET, noise, wait_until_connected
+from tests.world import WIDGET, noise
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_contact_wait")]
 
 SIZES = pytest.mark.parametrize("size", [100, 2 * PIECE_THRESHOLD + 1000], ids=["whole", "in pieces"])
 
@@ -51,36 +49,6 @@ async def send_home(client, *teammates):
         mesh.teammates.publish()
     for other in teammates:
         await wait_until(lambda other=other: other.node.mesh.teammates.is_over_vpn(client.node_id))
-
-
-async def start_linked(cluster, *names, **settings):
-    nodes = []
-    for name in names:
-        nodes.append(await cluster.start(name, *nodes, **settings))
-    await wait_until_connected(*nodes)
-    pairs = list(itertools.permutations(nodes, 2))
-    await wait_until(lambda: all(one.node.mesh.links.is_linked(other.node_id) for one, other in pairs))
-    return nodes
-
-
-async def download(world, client):
-    """Download the zip, and return its source."""
-    response = await client.file(WIDGET, "zip")
-    assert response.content == world.zips[WIDGET]
-    return response.headers["P2pmods-Source"]
-
-
-async def cache(world, client, *observers):
-    await client.file(WIDGET, "mod")
-    await download(world, client)
-    await client.wait_proven()
-
-    async def is_listed(observer):
-        holders = await observer.node.mesh.lookups.locate(FileKey(WIDGET, FileKind.ZIP))
-        return client.node_id in {holder.node for holder in holders}
-
-    for observer in observers:
-        await wait_until(partial(is_listed, observer))
 
 
 def count_bytes(limiter):
@@ -168,8 +136,8 @@ async def test_provider_that_proves_to_be_behind_a_vpn_is_dropped(world, cluster
 @pytest.mark.parametrize("is_origin_up", [True, False])
 async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world, cluster, is_origin_up):
     world.publish(LIB, recorded=False)
-    ann = await replication.start(cluster, "ann")
-    bob = await replication.start(cluster, "bob", ann)
+    ann = await replicas.start(cluster, "ann")
+    bob = await replicas.start(cluster, "bob", ann)
     assert await fetch_statuses(ann) == {200}
     await send_home(ann)
     await wait_until(lambda: team_mesh(bob, TEAM.name).teammates.is_over_vpn(ann.node_id))
@@ -211,19 +179,19 @@ async def test_projects_are_copied_over_a_vpn_in_both_directions(world, cluster)
     make_quick(world)
     world.publish()
     world.publish(GADGET)
-    ann = await replication.start(cluster, "ann")
-    bob = await replication.start(cluster, "bob", ann)
+    ann = await replicas.start(cluster, "ann")
+    bob = await replicas.start(cluster, "bob", ann)
     await send_home(ann)
     await wait_until(lambda: team_mesh(bob, TEAM.name).teammates.is_over_vpn(ann.node_id))
     await add_project(world, ann, WIDGET)
     await add_project(world, bob, GADGET, name="other")
     for node in (ann, bob):
-        await replication.wait_copies(node, 2)
+        await replicas.wait_copies(node, 2)
 
     await bob.control("POST", "pause", {"paused": True})
-    await replication.wait_copies(ann, 2, online=1)
+    await replicas.wait_copies(ann, 2, online=1)
     await bob.control("POST", "pause", {"paused": False})
-    await replication.wait_copies(ann, 2, online=2)
+    await replicas.wait_copies(ann, 2, online=2)
 
 
 @pytest.mark.parametrize("is_linked", [True, False], ids=["linked", "by gossip"])

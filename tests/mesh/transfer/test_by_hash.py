@@ -29,64 +29,21 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.wire.codec import encode, evolve
 from p2pmods.sources.upstream.sink import BytesSink
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import files_asked
 from tests.mesh.hostile_peer import never_responding
 from tests.mesh.limits import QUICK_FAILURE
-from tests.mesh.test_two_nodes import files_asked
+from tests.mesh.linked_nodes import start_pair
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, wait_until_connected, zip_h1
+from tests.sessions import check, command, go_sum
+from tests.store.module_caches import fill_module_cache
+from tests.world import WIDGET, Cluster, World, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
-    import httpx
-
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from tests.mesh.hostile_pair import HostilePair
 
 pytestmark = pytest.mark.slow
-
-
-def go_sum(world: World, module: ModuleVersion = WIDGET) -> str:
-    mod = hash_go_mod(f"module {module.path}\n".encode())
-    return (
-        f"{module.path} {module.version} {zip_h1(module, world.zips[module])}\n"
-        f"{module.path} {module.version}/go.mod {mod}\n"
-    )
-
-
-def fill_module_cache(world: World, directory: Path, module: ModuleVersion = WIDGET) -> Path:
-    """Fill a GOMODCACHE as the `go` command would, but without any checksum database record."""
-    for kind, data in (
-        (FileKind.INFO, f'{{"Version":"{module.version}"}}'.encode()),
-        (FileKind.MOD, f"module {module.path}\n".encode()),
-        (FileKind.ZIP, world.zips[module]),
-    ):
-        path = directory / "cache" / "download" / FileKey(module, kind).url_path
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(data)
-    path.with_suffix(".ziphash").write_text(zip_h1(module, world.zips[module]))
-    return directory
-
-
-async def command(node: Client, sums: str | None) -> Any:
-    """Open a session as `p2pmods run` does, and return a function that requests a file in it."""
-    session = await node.control("POST", "sessions", {"go_sum": sums, "origin": "go.sum", "strict": True})
-
-    async def get(module: ModuleVersion, kind: str) -> httpx.Response:
-        return await node.http.get(f"{session['url']}/{FileKey(module, FileKind(kind)).url_path}")
-
-    return get
-
-
-async def start_pair(world: World, room: Cluster) -> tuple[Client, Client]:
-    """Start two offline nodes: Ann, whose module cache has WIDGET, and Bob, who has nothing."""
-    world.publish()
-    cache = fill_module_cache(world, world.directory / "ann-cache")
-    ann = await room.start("ann", module_cache=str(cache), offline=True)
-    bob = await room.start("bob", ann, offline=True)
-    await wait_until_connected(ann, bob)
-    return ann, bob
 
 
 async def test_files_in_go_sum_come_from_a_teammates_module_cache(world: World, cluster: Cluster) -> None:
@@ -284,15 +241,6 @@ async def test_corrupt_pinned_file_is_downloaded_again(world: World, cluster: Cl
     pinned.write_bytes(pinned.read_bytes()[:-1] + b"x")
     response = await get(WIDGET, "zip")
     assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
-
-
-async def check(node: Client, sums: str) -> dict[str, list[Any]]:
-    """Check WIDGET's zip and `.mod` as `p2pmods check` does."""
-    session = await node.control("POST", "sessions", {"go_sum": sums, "origin": "go.sum", "strict": True})
-    keys = [[WIDGET.path, WIDGET.version, kind] for kind in ("mod", "zip")]
-    body = {"keys": keys, "toolchain": None, "session": session["token"]}
-    response: dict[str, list[Any]] = await node.control("POST", "check", body)
-    return response
 
 
 async def test_check_lists_the_peers_that_have_the_go_sum_hashes(world: World, cluster: Cluster) -> None:

@@ -20,6 +20,7 @@ from p2pmods.protocol.transfer.messages import (
     MetadataHead,
 )
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
+from tests.go.gomod.deflate_streams import deflate_incomplete_codes
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.hostile_peer import digest, never_responding, open_eve, refusing, replying, sending, versions_at
 from tests.polling import wait_until
@@ -77,27 +78,6 @@ def unreadable(module: ModuleVersion) -> bytes:
     """Return a zip with the right hash whose stream Go's reader rejects but a faster reader accepts."""
     first, second = entries(module)
     return craft_zip([first, CraftedEntry(second.name, second.content, raw=deflate_incomplete_codes(second.content))])
-
-
-def deflate_incomplete_codes(content: bytes) -> bytes:
-    """Deflate `content` with an incomplete set of Huffman codes, in which each symbol has five bits."""
-    symbols = sorted({*content, 256})
-    bits = [1, 0, 1]  # the final block, with dynamic Huffman codes
-
-    def put(value: int, count: int) -> None:
-        bits.extend(value >> i & 1 for i in range(count))
-
-    for value, count in ((0, 5), (0, 5), (6, 4)):  # 257 symbols, one distance code, ten code length codes
-        put(value, count)
-    for length in (16, 17, 18, 0, 8, 7, 9, 6, 10, 5):
-        put(length in (0, 5), 3)
-    for symbol in range(257):
-        put(symbol in symbols, 1)
-    put(0, 1)  # no distance
-    for symbol in (*content, 256):
-        bits.extend(symbols.index(symbol) >> i & 1 for i in reversed(range(5)))
-    bits += [0] * (-len(bits) % 8)
-    return bytes(sum(bit << i for i, bit in enumerate(bits[at : at + 8])) for at in range(0, len(bits), 8))
 
 
 def nonsense(module: ModuleVersion) -> bytes:

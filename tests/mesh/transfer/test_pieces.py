@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import pytest
 import trio
 
 from p2pmods.protocol.transfer.messages import PIECE_SIZE
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_two_nodes import (
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import (
     download,
     fetch_all,
     files_asked,
+    publish_large,
+    received,
     request_until_stopped,
-    start_nodes,
 )
+from tests.mesh.linked_nodes import start_nodes
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Cluster, World, noise, wait_offered, wait_until_connected
+from tests.world import WIDGET, Client, Cluster, World, wait_offered, wait_until_connected
+
+if TYPE_CHECKING:
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
 
 pytestmark = pytest.mark.slow
-
-SIZE = 6 << 20  # approximate size of the zip in bytes
-
-
-def publish_large(world: World) -> int:
-    """Publish WIDGET with a large zip, and return the zip's size."""
-    return len(world.zips[world.publish(text=noise(2 * SIZE))])
 
 
 def uploaded(client: Client) -> int:
@@ -72,7 +72,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster
     nodes = await start_nodes(cluster, 4)
     begun, half = trio.Event(), trio.Event()
 
-    async def stall_at_half(exchange: faults.UpstreamExchange) -> None:
+    async def stall_at_half(exchange: UpstreamExchange) -> None:
         async def send(upto: int) -> None:
             step = size // 40
             for at in range(0, upto, step):
@@ -109,9 +109,3 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster
     waiters = [node for node, source in zip(nodes[1:], sources, strict=True) if source == "peer"]
     for node in waiters:
         assert received(node) < 1.2 * size
-
-
-def received(client: Client) -> int:
-    """Return the number of bytes that `client` has received from peers."""
-    assert client.node.mesh is not None
-    return client.node.mesh.receiver.by_peer.total.bytes

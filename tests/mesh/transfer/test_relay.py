@@ -11,7 +11,6 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from p2pmods.base.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
-from p2pmods.config.policy.rules import Rules, parse_rules
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
@@ -28,6 +27,7 @@ from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.modzips import make_module_zip
+from tests.config.config_files import configure, deny
 from tests.mesh.fakes import FakeLinks, FakeResponse, open_gate
 from tests.mesh.hostile_peer import digest, sending
 from tests.mesh.link_pools import KEYS
@@ -320,10 +320,11 @@ async def test_relayed_zip_is_verified_before_it_is_stored(pair: HostilePair) ->
     await pair.check_store()
 
 
+@pytest.mark.usefixtures("reload_at_once")
 async def test_denied_zip_is_not_relayed(pair: HostilePair) -> None:
     module = pair.next_version()
-    data, rules = pair.world.zips[module], Rules(parse_rules([module.path]))
-    pair.ann.node.store.policy.rules = lambda: rules
+    data = pair.world.zips[module]
+    configure(pair.world, deny(module=module.path), "ann")
     pair.eve.handlers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
     download, job = pair.mesh.relay.download, RelayJob(bytes(16))
     with pytest.raises(PeerError):

@@ -28,10 +28,11 @@ from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.sources.upstream import file_url
 from p2pmods.sources.upstream.file_url import file_path
 from p2pmods.sources.upstream.proxy.client import ProxyClient
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
+from simulations import upstream_faults as faults
+from tests.mesh.downloads import fetch_all
 from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
-from tests.mesh.test_two_nodes import fetch_all, start_nodes
+from tests.mesh.linked_nodes import start_nodes
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
 from tests.polling import wait_until
 from tests.privacy import FixedPrivacy
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from p2pmods.mesh.links.incoming_request import PeerRequest
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
     from tests.mesh.hostile_pair import HostilePair
     from tests.world import Cluster, World
 
@@ -56,7 +58,7 @@ class Halfway:
     reached: trio.Event = field(default_factory=trio.Event)
     resume: trio.Event = field(default_factory=trio.Event)
 
-    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+    async def __call__(self, exchange: UpstreamExchange) -> None:
         """Send the response in two halves. This makes the object usable as an upstream fault."""
         await exchange.send_head(exchange.response)
         await self.send(exchange.response.body, exchange.stream.send_all)
@@ -329,7 +331,7 @@ async def test_restart_from_a_local_source_is_hidden(
     data, spy = pair.world.zips[module], Spy(pair, module)
     SourceContext(pair, module, intranet, tmp_path, monkeypatch).use(f"{pair.world.upstream.url},{intranet}")
 
-    async def abort_midway(exchange: faults.UpstreamExchange) -> None:
+    async def abort_midway(exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(data[:first])
         await spy.wait_for_bytes(first)
@@ -408,7 +410,7 @@ async def test_late_record_releases_the_bytes_so_far(pair: HostilePair) -> None:
     module = publish(pair)
     data, may_answer = pair.world.zips[module], trio.Event()
 
-    async def answer_late(exchange: faults.UpstreamExchange) -> None:
+    async def answer_late(exchange: UpstreamExchange) -> None:
         await may_answer.wait()
         await faults.send(exchange)
 

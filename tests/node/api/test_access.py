@@ -13,7 +13,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.app import MAX_UNAUTHENTICATED_BODY
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.store.store import Store
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, World
 

@@ -11,7 +11,7 @@ from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.builds.sessions import go_sessions
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.project import GoFiles
-from tests.node.api.test_go_sessions import WRONG_GO_SUM, commands, on_linux, project, request_as_process
+from tests.go_commands import WRONG_GO_SUM, commands, on_linux, project, request_as_process
 from tests.polling import wait_until
 from tests.world import WIDGET
 

@@ -11,12 +11,12 @@ import trio.testing
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.sessions import ProxySession
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.testing.upstream_faults import UpstreamExchange
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
     from tests.world import Client, World
 
 FILES = [[WIDGET.path, WIDGET.version, kind.value] for kind in FileKind]

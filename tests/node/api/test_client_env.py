@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import json
 import os
 import subprocess
@@ -20,6 +19,7 @@ from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
 from tests.scripts import require_git
+from tests.sessions import environments_in_memory
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -101,14 +101,6 @@ lease = NodeLease(pathlib.Path(sys.argv[1]))
 print(flush=True)
 sys.stdin.read()
 """
-
-
-def environments_in_memory(token: str = "k1lled") -> int:
-    """Return how many client environments with this TOKEN are in memory in this process."""
-    gc.collect()
-    return sum(
-        isinstance(item, ClientEnvironment) and item.environ.get("TOKEN") == token for item in gc.get_objects()
-    )
 
 
 def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -> None:

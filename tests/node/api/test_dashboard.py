@@ -7,7 +7,7 @@ import os
 import shutil
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -21,7 +21,7 @@ from p2pmods.node.control.running_node_commands import NodeCommands
 from p2pmods.node.control.store_reports import MAX_LISTED
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.store.trust.evidence import Source, SourceKind
-from tests.builds.projects.samples import write_files
+from tests.builds.projects.samples import session_request
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 OTHER = ModuleVersion("example.org/other", "v1.0.0")
 THIRD = ModuleVersion("example.org/third", "v1.0.0")
-HASH = f"h1:{'A' * 43}="
 
 
 async def new_key(node: Client) -> str:
@@ -221,21 +220,13 @@ async def test_the_settings_are_shown_without_their_secrets(world: World) -> Non
     assert secret not in json.dumps(config)
 
 
-def session(directory: Path, *modules: ModuleVersion) -> dict[str, Any]:
-    """Write a project, and return the session request that `p2pmods run` sends from its directory."""
-    sums = "".join(f"{m.path} {m.version} {HASH}\n{m.path} {m.version}/go.mod {HASH}\n" for m in modules)
-    requires = "".join(f"require {m.path} {m.version}\n" for m in modules)
-    write_files(directory, {"go.mod": f"module example.com/main\ngo 1.21\n{requires}", "go.sum": sums})
-    return {"go_sum": sums, "project": str(directory), "selected": list(map(str, modules))}
-
-
 async def test_project_has_nothing_missing_once_its_files_are_cached(world: World, tmp_path: Path) -> None:
     world.publish()
     shop = tmp_path / "shop"
     shop.mkdir()
     async with world.node() as node:
         unlisted = {"selected": [str(WIDGET), str(OTHER)]}  # No package of OTHER is used, so it is not in go.sum.
-        await node.control("POST", "sessions", session(shop, WIDGET) | unlisted)
+        await node.control("POST", "sessions", session_request(shop, WIDGET) | unlisted)
         (shown,) = (await node.control("GET", "projects"))["projects"]
         assert (shown["directory"], shown["modules"], shown["missing"]) == (str(shop), 1, 2)
         assert shown["names"] == [f"{WIDGET}.mod", f"{WIDGET}.zip"]
@@ -244,7 +235,7 @@ async def test_project_has_nothing_missing_once_its_files_are_cached(world: Worl
         assert (await node.control("GET", "projects"))["projects"][0]["missing"] == 0
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"][0]["missing"] == 0
-        await node.control("POST", "sessions", session(shop, WIDGET) | {"project": "x" * 5000})
+        await node.control("POST", "sessions", session_request(shop, WIDGET) | {"project": "x" * 5000})
         shutil.rmtree(shop)
         assert all(entry["problem"] for entry in (await node.control("GET", "projects"))["projects"])
 
@@ -253,7 +244,9 @@ async def test_project_has_nothing_missing_once_its_files_are_cached(world: Worl
 async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:
     async with world.node() as node:
         await node.control(
-            "POST", "sessions", session(tmp_path, *(ModuleVersion("a.b/c", f"v1.{n}.0") for n in range(10_000)))
+            "POST",
+            "sessions",
+            session_request(tmp_path, *(ModuleVersion("a.b/c", f"v1.{n}.0") for n in range(10_000))),
         )
         assert (await node.control("GET", "projects"))["projects"] == []
 
@@ -264,7 +257,7 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
     async with world.node() as node:
         for name in names:
             (tmp_path / name).mkdir()
-            await node.control("POST", "sessions", session(tmp_path / name, WIDGET))
+            await node.control("POST", "sessions", session_request(tmp_path / name, WIDGET))
         shown = (await node.control("GET", "projects"))["projects"]
     assert [entry["directory"] for entry in shown] == [str(tmp_path / name) for name in reversed(names[1:])]
 

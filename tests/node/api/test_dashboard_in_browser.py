@@ -24,10 +24,9 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.team.report import TeamView
 from p2pmods.node.control.mesh_commands import MeshCommands
 from p2pmods.store.trust.evidence import Source, SourceKind
-from tests.builds.projects.samples import write_files
-from tests.mesh.test_private_swarms import OFFICE
-from tests.node.api import test_go_sessions as plain
-from tests.node.api.test_dashboard import session
+from tests import go_commands
+from tests.builds.projects.samples import session_request, write_files
+from tests.mesh.private_swarms import OFFICE
 from tests.privacy import FixedPrivacy
 from tests.world import WIDGET, open_cluster, wait_offered, wait_until_connected
 
@@ -476,11 +475,11 @@ async def test_dashboard_reports_a_stopped_or_restarted_node(world: World, page:
 
 @pytest.mark.go
 async def test_go_commands_are_listed_with_their_downloads_and_failures(world: World, page: Page) -> None:
-    directory = plain.project(world, [world.publish()], "<img src=x>")
+    directory = go_commands.project(world, [world.publish()], "<img src=x>")
     async with world.node() as node:
         await open_page(page, node)
-        await plain.go(node, directory, "mod download")
-        await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
+        await go_commands.go(node, directory, "mod download")
+        await go_commands.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
         for text in ("1 module from upstream", "<img src=x>", f"cannot download {WIDGET.path}@v1.9.9"):
             await in_thread(page.wait_text, text, "#commands")
         assert page.problems() == []
@@ -492,7 +491,7 @@ async def test_rules_and_a_cooldown_that_work_are_not_shown_as_problems(world: W
     released = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     world.upstream.files[f"/{young.path}/@v/v1.0.0.info"] = format_info(Info(young.version, released))
     async with world.node(cooldown="7d", deny=WIDGET.path) as node:
-        await node.control("POST", "sessions", session(world.directory, WIDGET))
+        await node.control("POST", "sessions", session_request(world.directory, WIDGET))
         await node.file(WIDGET, "mod")
         assert (await node.file(WIDGET, "zip")).status_code == 403
         assert "cooldown" in (await node.get(f"/{young.path}/@v/list")).text

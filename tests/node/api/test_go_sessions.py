@@ -18,41 +18,14 @@ import trio
 from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.builds.sessions import client_process, go_sessions
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.testing import upstream_faults
-from tests.mesh.transfer.test_by_hash import start_pair
-from tests.node.api.test_client_env import environments_in_memory
+from p2pmods.testing.upstream_exchange import send
+from tests.go_commands import CLIENT, WRONG_GO_SUM, commands, go, on_linux, project, request_as_process
+from tests.mesh.linked_nodes import start_pair
 from tests.polling import wait_until
-from tests.proxy.fetch.test_prefetch import MODULES, sums
+from tests.sessions import MODULES, environments_in_memory, sums
 from tests.world import WIDGET, open_cluster, zip_h1
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]
-
-
-def project(world, modules, name="project", go="1.21", go_sum=None):
-    directory = world.directory / name
-    directory.mkdir()
-    requires = "".join(f"require {module.path} {module.version}\n" for module in modules)
-    (directory / "go.mod").write_text(f"module example.com/main\n\ngo {go}\n\n{requires}")
-    (directory / "go.sum").write_text(sums(world, modules) if go_sum is None else go_sum)
-    (directory / "a.go").write_text("package a\n" + "".join(f'import _ "{module.path}"\n' for module in modules))
-    return directory
-
-
-async def go(node, directory, line, *, program=("go",), check=True, **extra_env):
-    """Run the `go` command in `directory`, with a separate module cache for each directory."""
-    env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
-    env |= {"GOPROXY": node.node.url, "GOMODCACHE": f"{directory}-cache", "GOFLAGS": "-modcacherw", "GOENV": "off"}
-    env |= {"GOSUMDB": "off", "GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **extra_env}
-    command = [*program, *line.split()]
-    result = await trio.run_process(
-        command, env=env, cwd=directory, capture_stdout=True, capture_stderr=True, check=False
-    )
-    assert result.returncode == 0 or not check, result.stderr
-    return result
-
-
-async def commands(node):
-    return (await node.status())["commands"]
 
 
 def require_concurrent_requests(world, ending, count):
@@ -63,7 +36,7 @@ def require_concurrent_requests(world, ending, count):
 
     async def hold(exchange):
         await wait_until(lambda: world.request_count(ending) >= count)
-        await upstream_faults.send(exchange)
+        await send(exchange)
 
     world.upstream.fault(ending, hold)
 
@@ -161,7 +134,7 @@ async def test_go_sum_mismatch_fails_only_its_own_command(world):
 async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(world):
     async def inspect_memory(exchange):
         during.add(environments_in_memory("s3cret"))
-        await upstream_faults.send(exchange)
+        await send(exchange)
 
     during = set()
     world.upstream.fault(".zip", inspect_memory)
@@ -201,22 +174,6 @@ async def test_verified_files_do_not_wait_for_a_hanging_project_directory(world,
 
 # Clients that only resemble the `go` command. On Linux, a process can choose its name.
 
-CLIENT = """
-import os, socket, sys
-name, port, path, how = sys.argv[1:]
-open("/proc/self/comm", "w").write(name)
-with socket.socket() as sock:
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, bytes([1, 0, 0, 0, 0, 0, 0, 0]))
-    sock.bind(("127.0.0.9", int(port)))
-    sock.connect(("127.0.0.1", int(os.environ["GOPROXY"].rpartition(":")[2])))
-    if how == "nobody":
-        os.setuid(65534)
-    if how == "container":
-        os.chroot(".")
-    sock.sendall(b"GET /%s HTTP/1.1\\r\\nHost: 127.0.0.1\\r\\n\\r\\n" % path.encode())
-    if how != "gone":
-        print(sock.recv(12).split()[1].decode())
-"""
 # Runs CLIENT in 100 processes for each directory, all at once. Forking is much cheaper than starting Python.
 MANY_CLIENTS = f"""
 import os, socket, sys
@@ -233,15 +190,7 @@ os.close(opener)
 for _ in range(200):
     os.wait()
 """
-WRONG_GO_SUM = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="/proc")
 as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs another user")
-
-
-async def request_as_process(node, directory, name="go", how="plain", port=0):
-    """Request WIDGET's go.mod from a fake client, and return the status."""
-    line = f"{name} {port} {FileKey(WIDGET, FileKind.MOD).url_path} {how}"
-    return int((await go(node, directory, line, program=(sys.executable, "-ISc", CLIENT))).stdout or 0)
 
 
 @on_linux

@@ -17,13 +17,13 @@ from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.node.api import share
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.proxy.maintenance.disk_limit import evictable_zips
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 from tests.go.sumdb.reference import BuildFails, GoClient
-from tests.node.api.test_share import cache, request_paths, shared
+from tests.node.api.shares import cache, request_paths, shared
 from tests.polling import wait_until
-from tests.proxy.fetch.test_upstream_block_check import MALWARE, let_a_day_pass
+from tests.proxy.fetch.malware import MALWARE, let_a_day_pass
 from tests.shells import Student
 from tests.world import WIDGET, noise, quick_zip, zip_h1
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_private_swarms import OFFICE, join, members
+from simulations import upstream_faults as faults
+from tests.mesh.private_swarms import OFFICE, join, members
+from tests.node.api.clients import metric
 from tests.polling import wait_until
 from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, Client, World, open_cluster
@@ -50,12 +50,6 @@ async def wait_for_response(request: Any, condition: Any) -> Any:
         return response if condition(response) else None
 
     return await wait_until(matching_response)
-
-
-def metric(text: str, name: str) -> float:
-    found = re.search(rf"^p2pmods_{name} (\S+)$", text, re.MULTILINE)
-    assert found is not None, name
-    return float(found[1])
 
 
 async def check(node: Client, keys: Any = KEYS) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import structlog
@@ -13,7 +13,7 @@ import structlog
 from p2pmods.base.errors import UserError
 from p2pmods.base.system import file_watch
 from p2pmods.builds.sessions.client_process import GoProcesses
-from p2pmods.config.tokens import Token, editing_tokens, hash_secret, new_secret
+from p2pmods.config.tokens import editing_tokens, hash_secret
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.proxy.fetch.fetcher import Fetcher
@@ -22,19 +22,16 @@ from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
-from p2pmods.testing import upstream_faults as faults
-from tests.base.httpd.test_tls import issue
-from tests.node.api.test_operations import https
+from simulations import upstream_faults as faults
+from tests.base.httpd.certificates import issue
+from tests.node.api.clients import https
+from tests.node.api.tokens import API_TOKEN, CORP, SECRET, SERVER, bearer, create, tokens_file
 from tests.store.opening import open_store
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-API_TOKEN = "the-api-token"
-SECRET = ModuleVersion("example.org/acme/secret", "v1.0.0")  # The upstream has it, and no pattern covers it.
-CORP = ModuleVersion("corp.example/lib", "v1.0.0")
-SERVER: dict[str, Any] = {"api_token": API_TOKEN, "private": "corp.example", "no_proxy": "none"}
 ROUTES = [
     f"{prefix}/{route}"
     for prefix in ("", "/cached-only")
@@ -49,22 +46,6 @@ ROUTES = [
 @pytest.fixture(autouse=True)
 def _notice_changes_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_watch, "CHECK_INTERVAL", 0.0)
-
-
-def tokens_file(world: World) -> Path:
-    (world.directory / "node").mkdir(exist_ok=True)
-    return world.directory / "node" / "tokens.json"
-
-
-def create(world: World, name: str, scope: Literal["public", "private"] = "public") -> str:
-    secret = new_secret()
-    with editing_tokens(tokens_file(world)) as tokens:
-        tokens.append(Token(name, scope, 0, hash_secret(secret)))
-    return secret
-
-
-def bearer(secret: str) -> dict[str, str]:
-    return {"Authorization": f"Bearer {secret}"}
 
 
 def basic(user: str, secret: str) -> dict[str, str]:

@@ -19,8 +19,9 @@ from p2pmods.node.api import access_log
 from p2pmods.node.api.probes import Probes
 from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.sources.upstream.limits import UpstreamLimits
-from p2pmods.testing import upstream_faults as faults
-from tests.base.httpd.test_tls import client_context, issue
+from simulations import upstream_faults as faults
+from tests.base.httpd.certificates import issue
+from tests.node.api.clients import https
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -40,11 +41,6 @@ def tls(tmp_path: Path) -> dict[str, Any]:
     """The settings of a node with an HTTPS listener."""
     cert, key = issue(tmp_path)
     return {"tls_cert": str(cert), "tls_key": str(key), "tls_listen": "127.0.0.1:0", "api_token": SECRET}
-
-
-def https(node: Client) -> httpx.AsyncClient:
-    url = json.loads((node.node.config.data / "node.json").read_text())["https"]
-    return httpx.AsyncClient(base_url=url, verify=client_context(), trust_env=False, timeout=30)
 
 
 async def samples(node: Client) -> dict[tuple[str, ...], float]:

@@ -12,7 +12,7 @@ from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.world import WIDGET
 
 if TYPE_CHECKING:

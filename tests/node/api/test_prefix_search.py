@@ -9,27 +9,12 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.sources.upstream import prefix_search
 from p2pmods.sources.upstream.errors import UpstreamNotFound
 from p2pmods.sources.upstream.goproxy_list import Upstream
-from p2pmods.testing import upstream_faults
-from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
-from tests.node.api.test_go_sessions import go, project
+from simulations import upstream_faults
+from tests.go_commands import go, project
+from tests.node.api.nested_modules import CHILD, PARENT, importing, publish
 
 pytestmark = [pytest.mark.go, pytest.mark.usefixtures("no_prefetch")]
-
-PARENT = ModuleVersion("example.org/team/lib", "v1.0.0")
-CHILD = ModuleVersion("example.org/team/lib/child", "v1.0.0")
-
-
-def publish(upstream, module):
-    mod = f"module {module.path}\n".encode()
-    files = {"go.mod": mod, "a.go": b"package a\n", "inner/a.go": b"package a\n"}
-    upstream.add(module, make_module_zip(module, files), mod=mod)
-
-
-def importing(world, *paths):
-    directory = project(world, [])
-    (directory / "a.go").write_text("package a\n" + "".join(f'import _ "{path}"\n' for path in paths))
-    return directory
 
 
 @pytest.fixture

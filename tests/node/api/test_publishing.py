@@ -13,31 +13,21 @@ from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.store.store import Store, StoredFile
-from tests.mesh.transfer.test_by_hash import fill_module_cache
-from tests.store.test_commit_faults import Fault
+from tests.disks import Fault
+from tests.node.api.clients import UPLOAD_ROUTE, put
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, World, quick_zip, zip_h1
 
 if TYPE_CHECKING:
-    import httpx
-
     from p2pmods.store.trust.file_verification import VerifiedFile
-    from tests.world import Client
 
 LIB = ModuleVersion("git.corp.example/lib", "v1.2.3")
-ROUTE = "/api/packages/acme/go/upload"
 PRIVATE: dict[str, Any] = {"private": "git.corp.example"}
 
 
 def zip_of(module: ModuleVersion = LIB, text: str = "package lib\n", mod: str | None = None) -> bytes:
     go_mod = f"module {module.path}\n" if mod is None else mod
     return quick_zip(module, {"go.mod": go_mod.encode(), "lib.go": text.encode()})
-
-
-async def put(
-    node: Client, data: bytes, *, token: str | None = None, query: str = "", path: str = ""
-) -> httpx.Response:
-    password = ensure_publish_token(node.node.config.data) if token is None else token
-    return await node.http.put(f"{path}{ROUTE}{query}", content=data, auth=("ann", password))
 
 
 async def test_published_zip_is_served_like_any_other(world: World) -> None:
@@ -179,7 +169,7 @@ async def test_upload_requires_the_publish_token_which_grants_nothing_else(world
             assert response.status_code == 401
             assert "p2pmods publish --token" in response.text
         for header in ("Basic", "Basic ?", "Basic YQ==", f"Bearer {node.secret}"):
-            response = await node.http.put(ROUTE, content=b"x", headers={"Authorization": header})
+            response = await node.http.put(UPLOAD_ROUTE, content=b"x", headers={"Authorization": header})
             assert response.status_code == 401
         assert (await put(node, zip_of(), token=node.secret)).status_code == 201
         token = ensure_publish_token(node.node.config.data)
@@ -191,7 +181,7 @@ async def test_upload_requires_the_publish_token_which_grants_nothing_else(world
 async def test_cross_origin_upload_is_rejected(world: World) -> None:
     async with world.node(**PRIVATE) as node:
         headers = {"Origin": "http://evil.example"}
-        response = await node.http.put(ROUTE, content=zip_of(), auth=("ann", node.secret), headers=headers)
+        response = await node.http.put(UPLOAD_ROUTE, content=zip_of(), auth=("ann", node.secret), headers=headers)
     assert response.status_code == 403
 
 
@@ -219,9 +209,9 @@ async def test_invalid_zip_is_rejected_and_not_stored(world: World) -> None:
 
 async def test_malformed_upload_requests_are_rejected(world: World) -> None:
     async with world.node(**PRIVATE) as node:
-        assert (await node.http.put(ROUTE)).status_code == 400
+        assert (await node.http.put(UPLOAD_ROUTE)).status_code == 400
         assert (await node.http.put("/api/packages/acme/npm/upload", content=b"x")).status_code == 413
-        assert (await node.get(ROUTE)).status_code == 404
+        assert (await node.get(UPLOAD_ROUTE)).status_code == 404
         assert (await put(node, zip_of(), query="?time=yesterday")).status_code == 400
 
 

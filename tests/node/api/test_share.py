@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 import httpx
@@ -13,41 +12,16 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.node.api.limits import ApiLimits
 from tests.go.sumdb.reference import BuildFails, GoClient
+from tests.node.api.shares import cache, request_paths, shared
 from tests.polling import wait_until
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from tests.world import Client, World
+    from tests.world import World
 
 HOSTILE = "<script>alert(1)</script>\u202egnp.exe"
-
-
-async def cache(node: Client, *modules: ModuleVersion) -> None:
-    """Make the node cache these modules and their proofs."""
-    for module in modules:
-        for kind in FileKind:
-            assert (await node.file(module, kind)).status_code == 200
-    await node.node.commands.wait_written()
-
-
-@asynccontextmanager
-async def shared(node: Client) -> AsyncIterator[httpx.AsyncClient]:
-    """Open a share, and yield a guest's client whose base URL is the share's."""
-    report = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
-    assert report["line"] == f"export GOPROXY={report['urls'][0]}"
-    async with httpx.AsyncClient(base_url=report["urls"][0], trust_env=False, verify=False, timeout=60) as guest:
-        yield guest
-    await node.control("DELETE", "share")
-
-
-def request_paths(module: ModuleVersion) -> list[str]:
-    """Return all paths that the `go` command requests for a module and its record."""
-    files = [FileKey(module, kind).url_path for kind in FileKind]
-    path = files[0].partition("/@v/")[0]
-    return [*files, f"{path}/@v/list", f"{path}/@latest", f"sumdb/sum.example.org/lookup/{lookup_path(module)}"]
 
 
 async def test_verified_files_are_served_without_upstream_requests(world: World) -> None:

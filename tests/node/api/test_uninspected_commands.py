@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
 import sys
 from functools import partial
 from types import SimpleNamespace
@@ -16,43 +14,15 @@ import trio
 from p2pmods.builds.sessions import client_process
 from p2pmods.cli.doctor import running_programs
 from tests.cli.runner import p2pmods
-from tests.node.api.test_go_sessions import go, project
+from tests.go_commands import HIDDEN_GO, go, hidden_go, link_to_go, project
 from tests.world import WIDGET
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
 
-HIDDEN_GO = {"group": "newgrp", "name": "not named", "sandbox": "sandbox"}  # with a word from the cause
 SECRET = "secret.invalid"
 STRICT = {"GOPRIVATE": SECRET, "GONOPROXY": "p2pmods"}
 # The node must not look up the made-up host when it asks version control.
 NO_NETWORK = {"HTTPS_PROXY": "http://127.0.0.1:9", "HTTP_PROXY": "http://127.0.0.1:9", "NO_PROXY": "127.0.0.1"}
-
-
-def link_to_go(link):
-    """Link to the toolchain's own `go`, because the one on PATH may be a launcher."""
-    root = subprocess.check_output(["go", "env", "GOROOT"], text=True).strip()
-    link.symlink_to(f"{root}/bin/go")
-    return str(link)
-
-
-def hidden_go(how, directory, monkeypatch):
-    """Return the command line of a `go` that the node cannot inspect."""
-    if sys.platform != "linux":
-        pytest.skip("/proc")
-    if how == "name":
-        return [link_to_go(directory / "golang")]
-    if how == "sandbox":
-        unshare = ["unshare", "--user", "--map-current-user"]
-        if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
-            pytest.skip("needs user namespaces")
-        return [*unshare, "go"]
-
-    def unreadable(pid):  # Only root can change its group, and root may read every process.
-        raise PermissionError(pid)
-
-    monkeypatch.setattr(client_process, "_socket_inodes", unreadable)
-    monkeypatch.setattr(os, "getegid", lambda: -1)
-    return ["go"]
 
 
 async def run_status(data, **variables):

@@ -35,6 +35,7 @@ from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
 from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.directory_cluster import CAN_VERIFY, member
+from tests.protocol.directory.claim_driver import LIMITS, ClaimDriver
 from tests.protocol.directory.parts import (
     ANN,
     FIRST,
@@ -49,7 +50,6 @@ from tests.protocol.directory.parts import (
     of_type,
     replies,
 )
-from tests.protocol.directory.test_claimant import LIMITS, ClaimDriver
 
 DIRECTORS = [member(number).id for number in range(10, 16)]
 LEAVES = [member(number) for number in range(100, 200)]

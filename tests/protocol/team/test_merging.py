@@ -18,8 +18,8 @@ import pytest
 from p2pmods.protocol.team import redemption
 from p2pmods.protocol.team.edits import Editor, claim_for
 from p2pmods.protocol.team.redemption import Refusal, check_claim, open_ticket
+from tests.protocol.team.documents import DAY, IDS, KEYS, NOW, ROOT, TEAM, office, secret
 from tests.protocol.team.older_release import OlderView
-from tests.protocol.team.test_document import DAY, IDS, KEYS, NOW, ROOT, TEAM, office, secret
 from tests.seeds import seeds
 
 pytestmark = pytest.mark.slow

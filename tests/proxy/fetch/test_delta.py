@@ -18,10 +18,11 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import DeltaLimits
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.sources.upstream.limits import UpstreamLimits
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, make_module_zip
 from p2pmods.testing.upstream import FIRST_BYTE, FakeUpstream
-from tests.mesh.transfer.test_malicious_providers import deflate_incomplete_codes
+from p2pmods.testing.upstream_exchange import send
+from simulations import upstream_faults as faults
+from tests.go.gomod.deflate_streams import deflate_incomplete_codes
 from tests.polling import TIMEOUT, wait_until
 from tests.world import WIDGET, open_cluster, wait_until_connected, zip_h1
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from p2pmods.testing.upstream_faults import FakeRequest, FakeResponse, Fault, UpstreamExchange
+    from p2pmods.testing.upstream_exchange import FakeRequest, FakeResponse, Fault, UpstreamExchange
     from tests.world import Client, World
 
 # By default, a node gives up on a delta if the checksum database lookup takes 0.25 s, as it may on a busy disk.
@@ -119,7 +120,7 @@ def altered(change: Callable[[FakeResponse], FakeResponse]) -> Fault:
 
     async def fault(exchange: UpstreamExchange) -> None:
         response = exchange.response
-        await faults.send(replace(exchange, response=change(response) if response.status == 206 else response))
+        await send(replace(exchange, response=change(response) if response.status == 206 else response))
 
     return fault
 
@@ -235,7 +236,7 @@ async def test_a_base_whose_deflate_stream_go_would_reject_is_not_used(upgrade: 
 async def test_a_base_that_is_evicted_midway(upgrade: Upgrade, is_truncated: bool) -> None:
     async def evict(exchange: UpstreamExchange) -> None:
         upgrade.base_file.write_bytes(b"") if is_truncated else upgrade.base_file.unlink()
-        await faults.send(exchange)
+        await send(exchange)
 
     upgrade.world.upstream.fault(".zip", evict, times=1)
     await upgrade.run()
@@ -276,7 +277,7 @@ async def test_a_file_that_changes_between_two_ranges(upgrade: Upgrade, has_vali
 
     async def repack(exchange: UpstreamExchange) -> None:
         upgrade.publish(make_module_zip(NEW, dict(reversed(NEW_FILES.items()))), recorded=False)
-        await (faults.send if has_validator else with_headers({"ETag": ""}))(exchange)
+        await (send if has_validator else with_headers({"ETag": ""}))(exchange)
 
     world.upstream.fault(".zip", repack, times=1)
     await upgrade.run()
@@ -288,8 +289,8 @@ async def test_a_redirect_is_followed_once_and_again_when_it_expires(upgrade: Up
     upgrade.publish()
     async with FakeUpstream().running() as storage:
         storage.files["/object"] = upgrade.world.zips[NEW]
-        storage.fault("signature=1", faults.send, times=1)
-        storage.fault("signature=1", faults.status(403) if expires else faults.send)
+        storage.fault("signature=1", send, times=1)
+        storage.fault("signature=1", faults.status(403) if expires else send)
         upgrade.world.upstream.fault(".zip", faults.redirect(f"{storage.url}/object?signature=1"), times=1)
         upgrade.world.upstream.fault(".zip", faults.redirect(f"{storage.url}/object?signature=2"))
         assert await upgrade.run() < 0.1
@@ -299,7 +300,7 @@ async def test_a_redirect_is_followed_once_and_again_when_it_expires(upgrade: Up
 @pytest.mark.parametrize("fault", [faults.truncated(50), faults.reset()])
 @pytest.mark.parametrize("good", [0, 1], ids=["tail", "files"])
 async def test_a_range_that_is_cut_off_is_resumed(upgrade: Upgrade, fault: Fault, good: int) -> None:
-    upgrade.world.upstream.fault(".zip", faults.send, times=good)
+    upgrade.world.upstream.fault(".zip", send, times=good)
     upgrade.world.upstream.fault(".zip", fault, times=2)
     assert await upgrade.run() < 0.1
 
@@ -426,7 +427,7 @@ async def test_a_delta_pays_sooner_while_peers_use_the_uplink(upgrade: Upgrade, 
     async def hold(exchange: UpstreamExchange) -> None:
         started.add(exchange.request.path)
         await release.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
     upgrade.world.upstream.fault(f"{others[0].version}.zip", hold)
     async with open_cluster(upgrade.world) as cluster, trio.open_nursery() as nursery:

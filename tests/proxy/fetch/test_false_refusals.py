@@ -8,15 +8,8 @@ import pytest
 
 from p2pmods.proxy.fetch.limits import PolicyLimits
 from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
-from p2pmods.testing import upstream_faults as faults
-from tests.proxy.fetch.test_upstream_block_check import (
-    MALWARE,
-    OTHERS,
-    download,
-    let_a_day_pass,
-    open_alarms,
-    two_nodes,
-)
+from simulations import upstream_faults as faults
+from tests.proxy.fetch.malware import MALWARE, OTHERS, download, let_a_day_pass, open_alarms, two_nodes
 from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, open_cluster
 

@@ -11,7 +11,8 @@ import trio
 from p2pmods.base.errors import Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import UpstreamExchange, send
+from simulations import upstream_faults as faults
 from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, World, quick_zip
 
@@ -67,10 +68,10 @@ async def test_download_continues_when_its_client_disconnects(world: World) -> N
     released = trio.Event()
     requested = trio.Event()
 
-    async def slow(exchange: faults.UpstreamExchange) -> None:
+    async def slow(exchange: UpstreamExchange) -> None:
         requested.set()
         await released.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
     world.upstream.fault(".zip", slow)
     async with world.node() as node, trio.open_nursery() as nursery:

@@ -16,8 +16,8 @@ from p2pmods.sources.upstream.goproxy_list import Upstream
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.prefix_search import MAX_ARRIVAL_DELAY
 from p2pmods.sources.upstream.vcs.errors import classify_error
-from p2pmods.testing import upstream_faults as faults
-from tests.node.api.test_go_sessions import go, project
+from simulations import upstream_faults as faults
+from tests.go_commands import go, project
 from tests.polling import wait_until
 from tests.seeds import seeds
 from tests.world import WIDGET

@@ -10,14 +10,13 @@ import trio
 
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.sources.upstream.goproxy_list import Upstream
-from p2pmods.testing import upstream_faults as faults
-from tests.node.api.test_go_sessions import go, project
+from p2pmods.testing.upstream_exchange import send
+from simulations import upstream_faults as faults
+from tests.go_commands import go, project
 from tests.polling import wait_until
+from tests.proxy.fetch.module_graph import PATHS, ROOT, UNUSED, USED, publish
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]
-
-PATHS = [f"example.org/m{number:02}" for number in range(10)]
-ROOT, USED, UNUSED = (ModuleVersion(path, "v1.0.0") for path in PATHS[:3])
 
 
 @pytest.fixture(autouse=True)
@@ -25,16 +24,10 @@ def distant_upstream(monkeypatch):
     monkeypatch.setattr(Upstream, "round_trip", 0.15)
 
 
-def publish(world, module, requires=(), imports=(), go_version="1.21"):
-    mod = f"module {module.path}\ngo {go_version}\n" + "".join(f"require {m.path} {m.version}\n" for m in requires)
-    text = "package widget\n" + "".join(f'import _ "{imported.path}"\n' for imported in imports)
-    return world.publish(module, text.encode(), mod=mod.encode())
-
-
 def hold_until_requested(world, held, *expected):
     async def hold(exchange):
         await wait_until(lambda: all(map(world.request_count, expected)))
-        await faults.send(exchange)
+        await send(exchange)
 
     world.upstream.fault(held, hold)
 

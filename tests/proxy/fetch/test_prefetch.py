@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -22,23 +22,18 @@ from p2pmods.proxy.fetch.prefetch_plan import (
     project_files,
 )
 from p2pmods.sources.upstream.limits import UpstreamLimits
-from p2pmods.testing import upstream_faults as faults
-from tests.mesh.transfer.test_by_hash import go_sum
+from p2pmods.testing.upstream_exchange import send
+from simulations import upstream_faults as faults
 from tests.polling import wait_until
 from tests.proxy.limits import QUICK_RETRIES
+from tests.sessions import MODULES, Command, sums
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
-    from p2pmods.testing.upstream_faults import UpstreamExchange
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
     from tests.world import Client, World
 
 pytestmark = pytest.mark.slow
-
-MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in range(200)]
-
-
-def sums(world: World, modules: list[ModuleVersion]) -> str:
-    return "".join(go_sum(world, module) for module in modules)
 
 
 class MeteredCheck:
@@ -55,35 +50,6 @@ class MeteredCheck:
     async def __call__(self) -> bool | None:
         await self._answered.wait()
         return self._is_metered
-
-
-class Command:
-    """The session of a `p2pmods run` command."""
-
-    def __init__(self, node: Client, session: dict[str, Any]) -> None:
-        self.node = node
-        self.session = session
-
-    @classmethod
-    async def begin(cls, node: Client, go_sum: str, build: list[ModuleVersion], **more: Any) -> Command:
-        body = {"go_sum": go_sum, "origin": "go.sum", "strict": True, "build": list(map(str, build)), **more}
-        return cls(node, await node.control("POST", "sessions", body))
-
-    async def get(self, module: ModuleVersion, kind: str) -> int:
-        url = f"{self.session['url']}/{FileKey(module, FileKind(kind)).url_path}"
-        return (await self.node.http.get(url)).status_code
-
-    async def wait_prefetched(self, files: int) -> dict[str, int]:
-        """Wait until at least `files` files have been prefetched, and return the `ahead` section of the report."""
-
-        async def report_if_enough() -> dict[str, int] | None:
-            report = await self.node.control("GET", f"sessions/{self.session['token']}")
-            return report["ahead"] if report["ahead"]["files"] >= files else None
-
-        return dict(await wait_until(report_if_enough))
-
-    async def end(self) -> dict[str, Any]:
-        return dict(await self.node.control("DELETE", f"sessions/{self.session['token']}"))
 
 
 async def test_first_request_starts_prefetching_files_of_the_same_kind(world: World) -> None:
@@ -135,7 +101,7 @@ async def test_prefetching_stops_when_the_command_ends(world: World) -> None:
         async def hold(exchange: UpstreamExchange) -> None:
             if modules[0].path not in exchange.request.path:
                 await released.wait()
-            await faults.send(exchange)
+            await send(exchange)
 
         world.upstream.fault(".info", hold)
         assert await command.get(modules[0], "info") == 200

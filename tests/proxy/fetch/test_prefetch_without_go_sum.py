@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.prefetch_plan import BUDGET_PER_REQUEST
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.polling import wait_until
 from tests.world import WIDGET, Client, World
 

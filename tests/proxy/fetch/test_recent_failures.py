@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.testing import upstream_faults as faults
-from tests.node.api.test_go_sessions import go, project
-from tests.node.api.test_prefix_search import PARENT, publish
+from simulations import upstream_faults as faults
+from tests.go_commands import go, project
+from tests.node.api.nested_modules import PARENT, publish
 from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET, Client, World
 

@@ -4,43 +4,23 @@ from __future__ import annotations
 
 import json
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 import structlog.testing
 import trio
 
-from p2pmods.base.system import file_watch
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.proxy.fetch.limits import SearchLimits
+from tests.config.config_files import REASON, configure, deny
+from tests.go_commands import run_go
 from tests.polling import wait_until
-from tests.proxy.fetch.test_version_cooldown import LATEST, LIST, listed, publish, run_go, widget
+from tests.proxy.fetch.dated_versions import LATEST, LIST, listed, publish, widget
 from tests.world import WIDGET, World, open_cluster, wait_offered, wait_until_connected, zip_h1
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("reload_at_once")]
 
 ZIP = FileKey(WIDGET, FileKind.ZIP)
-REASON = "steals credentials"
-
-
-@pytest.fixture(autouse=True)
-def _reload_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_watch, "CHECK_INTERVAL", 0.0)
-
-
-def configure(world: World, text: str, name: str = "node") -> Path:
-    file = world.directory / name / "config.toml"
-    file.parent.mkdir(mode=0o700, exist_ok=True)
-    file.with_suffix(".new").write_text(text)
-    return file.with_suffix(".new").replace(file)
-
-
-def deny(versions: str = "*", module: str = WIDGET.path) -> str:
-    return f'[[deny]]\nmodule = "{module}"\nversions = "{versions}"\nreason = "{REASON}"\n'
 
 
 async def test_a_cached_zip_is_refused_until_the_rule_is_removed(world: World) -> None:

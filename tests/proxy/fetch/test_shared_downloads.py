@@ -9,9 +9,10 @@ import trio.testing
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import send
 from tests.polling import wait_until
-from tests.proxy.fetch.test_upstream_block_check import WIDGET_PREFIX, open_session
+from tests.proxy.fetch.malware import WIDGET_PREFIX
+from tests.sessions import open_session
 from tests.world import WIDGET
 
 
@@ -31,7 +32,7 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
 
     async def delayed(exchange):
         await release.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
     async def request(path):
         bodies.append((await node.get(path)).raise_for_status().content)
@@ -63,7 +64,7 @@ async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(
 
     async def delayed(exchange):
         await release.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
     async def request(get):
         bodies.append((await get(fetchers[0], FetchRequest(key) if get is Fetcher.get else key)).body)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import time
 from contextlib import closing
 from dataclasses import replace
 from typing import Final
@@ -13,24 +12,30 @@ import pytest
 import trio
 
 from p2pmods.cli.commands.health.alarms import format_alarm
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.messages import WithdrawalReport
 from p2pmods.proxy.fetch.limits import PolicyLimits
 from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
-from p2pmods.testing import upstream_faults as faults
-from tests.node.api.test_go_sessions import go, project
-from tests.node.api.test_publishing import put
+from p2pmods.testing.upstream_exchange import send
+from simulations import upstream_faults as faults
+from tests.go_commands import go, project
+from tests.mesh.downloads import KINDS
+from tests.node.api.clients import put
 from tests.polling import wait_until
-from tests.proxy.fetch.test_prefetch import sums
+from tests.proxy.fetch.malware import (
+    MALWARE,
+    OTHERS,
+    WIDGET_PREFIX,
+    download,
+    let_a_day_pass,
+    open_alarms,
+    two_nodes,
+)
 from tests.proxy.limits import QUICK_RETRIES
-from tests.world import WIDGET, noise, open_cluster, wait_offered, wait_until_connected
+from tests.sessions import open_session
+from tests.world import WIDGET, noise, open_cluster, wait_until_connected
 
-KINDS: Final = ("info", "mod", "zip")
-WIDGET_PREFIX: Final = f"{WIDGET.path}/@v/{WIDGET.version}."
 ZIP: Final = FileKey(WIDGET, FileKind.ZIP)
-OTHERS: Final = [ModuleVersion(f"example.org/other{number}", "v1.0.0") for number in range(6)]
-NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be malicious\nand will not serve it."
-MALWARE: Final = faults.status(403, NOTICE)
 
 # A busy test machine must not make a verdict late. Tests of the deadline set their own limits.
 pytestmark = [pytest.mark.slow, pytest.mark.limits(policy=PolicyLimits(verdict_wait=15), upstream=QUICK_RETRIES)]
@@ -43,38 +48,6 @@ async def lan(world):
     world.publish()
     async with open_cluster(world) as cluster:
         yield cluster
-
-
-async def download(node, *modules):
-    for module in modules or [WIDGET]:
-        for kind in KINDS:
-            assert (await node.file(module, kind)).status_code == 200
-    await node.wait_proven()
-
-
-async def two_nodes(lan, *modules, **settings):
-    """Return two connected nodes: ann has downloaded the modules, and bob has nothing."""
-    ann = await lan.start("ann", **settings)
-    await download(ann, *modules)
-    bob = await lan.start("bob", ann, **settings)
-    await wait_until_connected(ann, bob)
-    for module in modules or [WIDGET]:
-        await wait_offered(bob, module)
-    return ann, bob
-
-
-def let_a_day_pass(node):
-    node.node.store.verdicts._clock = lambda: time.time() + 25 * 3600
-
-
-def open_alarms(node):
-    return [alarm for alarm in node.node.store.alarms() if not alarm.acknowledged]
-
-
-async def open_session(world, node, *modules):
-    """Return the path token of a command whose project uses these modules."""
-    body = {"go_sum": sums(world, list(modules)), "build": list(map(str, modules))}
-    return (await node.control("POST", "sessions", body))["token"]
 
 
 # Refusals
@@ -428,7 +401,7 @@ async def test_a_zip_that_was_published_here_is_not_probed(world):
 async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_ranges):
     async def ignore_range(exchange):
         whole = exchange.full_response()
-        await faults.send(replace(exchange, response=whole if claims_ranges else replace(whole, headers={})))
+        await send(replace(exchange, response=whole if claims_ranges else replace(whole, headers={})))
 
     modules = [world.publish(module, noise(200_000)) for module in OTHERS[:3]]
     async with world.node() as node:
@@ -444,11 +417,11 @@ async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_rang
     assert len(downloads) == 1 + claims_ranges  # one GET reads the reason for the refusal
 
 
-@pytest.mark.parametrize("head", [faults.status(405), faults.status(404), faults.status(403), faults.send])
+@pytest.mark.parametrize("head", [faults.status(405), faults.status(404), faults.status(403), send])
 async def test_a_refusal_is_seen_whatever_a_proxy_answers_to_head(world, head):
     async def by_method(exchange):
         is_refused = WIDGET.path in exchange.request.path
-        await (head if exchange.request.method == "HEAD" else MALWARE if is_refused else faults.send)(exchange)
+        await (head if exchange.request.method == "HEAD" else MALWARE if is_refused else send)(exchange)
 
     modules = [world.publish(module) for module in (OTHERS[0], WIDGET)]
     async with world.node() as node:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -22,27 +20,17 @@ from p2pmods.proxy.fetch.version_cooldown import MAX_EARLIER_MINORS, Cooldown
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.sources.sumdb_client.interface import NoSumdb
 from p2pmods.store.trust.evidence import Source, SourceKind
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange, send
+from simulations import upstream_faults as faults
+from tests.go_commands import run_go
 from tests.privacy import FixedPrivacy
+from tests.proxy.fetch.dated_versions import LATEST, LIST, ago, listed, publish, set_info_time, widget
 from tests.proxy.limits import QUICK_RETRIES
-from tests.world import WIDGET, Client, World
+from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.sources.upstream.goproxy_list import Upstream
-
-LIST = "/example.org/acme/widget/@v/list"
-LATEST = "/example.org/acme/widget/@latest"
-
-
-def widget(version: str) -> ModuleVersion:
-    return ModuleVersion(WIDGET.path, version)
-
-
-def ago(days: float) -> str:
-    return (datetime.now(UTC) - timedelta(days=days)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def backdate_log(world: World, *, days: int, name: str = "node") -> None:
@@ -51,24 +39,6 @@ def backdate_log(world: World, *, days: int, name: str = "node") -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
     day = (datetime.now(UTC) - timedelta(days=days)).date().isoformat()
     file.write_text(json.dumps({"format": 1, "sizes": {day: world.log.size}}))
-
-
-def publish(world: World, *versions: str, days: float | None = None) -> None:
-    """Publish versions whose `.info` files claim an age of `days`, or by default a time in 2024."""
-    for version in versions:
-        world.publish(widget(version))
-        if days is not None:
-            set_info_time(world, version, ago(days))
-
-
-def set_info_time(world: World, version: str, time: str | None) -> None:
-    world.upstream.files[f"{LIST.removesuffix('list')}{version}.info"] = format_info(Info(version, time))
-
-
-async def listed(node: Client) -> str:
-    response = await node.get(LIST)
-    assert response.status_code == 200, response.text
-    return " ".join(response.text.split())
 
 
 @pytest.mark.slow
@@ -118,13 +88,13 @@ async def test_future_or_missing_time_counts_as_young(world: World, time: str | 
             assert (await node.why(widget("v1.1.0")))["cooldown"]["until"] == until
 
 
-def clock_ahead_by(days: float) -> faults.Fault:
+def clock_ahead_by(days: float) -> Fault:
     """Return a fault that makes the upstream's clock `days` days ahead of the local one."""
 
-    async def answer(exchange: faults.UpstreamExchange) -> None:
+    async def answer(exchange: UpstreamExchange) -> None:
         date = format_datetime(datetime.now(UTC) + timedelta(days=days), usegmt=True)
         headers = {**exchange.response.headers, "Date": date}
-        await faults.send(replace(exchange, response=replace(exchange.response, headers=headers)))
+        await send(replace(exchange, response=replace(exchange.response, headers=headers)))
 
     return answer
 
@@ -149,7 +119,7 @@ async def test_slow_local_clock_does_not_backdate_tree_heads(world: World) -> No
 
 @pytest.mark.parametrize("fault", [faults.status(500), faults.hang()])
 @pytest.mark.limits(search=SearchLimits(age_timeout=0.5), upstream=QUICK_RETRIES)
-async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, fault: faults.Fault) -> None:
+async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, fault: Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     backdate_log(world, days=8)
     publish(world, "v1.2.0")
@@ -407,25 +377,3 @@ async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> Non
         assert "cooldown setting (7d)" in await go_output("get", f"{new.path}@latest")
         assert "added example.org/brand/new v0.1.0" in await go_output("get", str(new))
         assert f"{new.path} {new.version}" in (await go_output("list", "-m", "-u", "all")).splitlines()
-
-
-def run_go(project: Path, proxy: str, sumdb: str, *arguments: str) -> str:
-    """Run `go` and return its stdout and stderr."""
-    home = project.parent / "home"
-    settings = {
-        "HOME": home,
-        "GOPATH": home / "go",
-        "GOCACHE": home / "cache",
-        "GOPROXY": proxy,
-        "GOSUMDB": sumdb,
-        "GOENV": "off",
-        "GOTOOLCHAIN": "local",
-        "GOFLAGS": "-modcacherw",
-        "GOTELEMETRY": "off",
-    }
-    keep = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
-    environ = keep | {name: str(value) for name, value in settings.items()}
-    process = subprocess.run(
-        ["go", *arguments], cwd=project, env=environ, capture_output=True, text=True, timeout=120, check=False
-    )
-    return process.stdout + process.stderr

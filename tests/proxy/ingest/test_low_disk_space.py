@@ -23,15 +23,14 @@ from p2pmods.store import free_space
 from p2pmods.store.datadir import fs
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.runner import p2pmods_in_process
-from tests.mesh.test_two_nodes import download
-from tests.mesh.transfer.test_pieces import received
+from tests.mesh.downloads import download, received
 from tests.polling import wait_until
 from tests.world import WIDGET, Client, World, noise, open_cluster, wait_offered, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from p2pmods.testing.upstream_faults import UpstreamExchange
+    from p2pmods.testing.upstream_exchange import UpstreamExchange
 
 pytestmark = pytest.mark.slow
 

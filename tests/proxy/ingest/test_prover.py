@@ -16,9 +16,9 @@ from p2pmods.proxy.alarms import raising
 from p2pmods.proxy.ingest import prover
 from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.limits import ProofLimits
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 from tests.polling import wait_until
 from tests.privacy import FixedPrivacy
 from tests.store.opening import open_store

@@ -17,7 +17,7 @@ from p2pmods.proxy.ingest.limits import CommitLimits
 from p2pmods.proxy.ingest.write_behind import WriteBehind
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import VerifiedFile, admit, check_mod, check_zip
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.polling import wait_until
 from tests.store.opening import open_store
 from tests.world import WIDGET, World, limits_of

@@ -18,10 +18,9 @@ from p2pmods.store.module_cache import ModuleCacheScanner as Scanner
 from p2pmods.store.store import Store
 from p2pmods.store.trust.evidence import SourceKind
 from tests.polling import wait_until
+from tests.store.module_caches import add_file, backdate
 from tests.store.opening import open_store
-from tests.store.samples import key, put_all
-from tests.store.test_module_cache import add_file, backdate
-from tests.store.test_scrub import flip_bit
+from tests.store.samples import flip_bit, key, put_all
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import subprocess
 from dataclasses import replace
@@ -11,14 +10,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.go.gocmd.run_go import find_go
 from simulations.lab.fault_runner import FaultRunner
 from simulations.lab.faults import FAULTS, UNDISTURBED
 from simulations.lab.flash_crowd import FlashCrowd
 from simulations.lab.machines import Machine, base_environ
 from simulations.lab.mirrors import mirror_named
-from simulations.lab.netns import open_lab, unavailable_reason
+from simulations.lab.netns import open_lab
 from tests.simulations.lab.fault_projects import synthetic_projects
+from tests.simulations.lab.requirements import GO, skip_reason
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,18 +25,8 @@ if TYPE_CHECKING:
     from simulations.lab.fault_runner import FaultVerdict
     from simulations.lab.netns import Lab
 
-GO = find_go(os.environ)
 MACHINES = 3
 TIMING_RULES = ("time ", "taken over ")  # Rules that may fail on a busy machine.
-
-
-def skip_reason() -> str:
-    """Return the reason why no lab can run here, or "" if one can."""
-    if GO is None:
-        return "no go command"
-    if missing := [tool for tool in ("ip", "tc", "unshare", "hostname") if shutil.which(tool) is None]:
-        return f"no {missing[0]} command"
-    return unavailable_reason() or ""
 
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]

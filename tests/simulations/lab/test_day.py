@@ -16,7 +16,7 @@ from simulations.lab.day.trouble import Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork
 from simulations.lab.day.twin_rules import SAME
 from simulations.lab.ssh_host import SSHD
-from tests.simulations.lab.test_cluster import GO, skip_reason
+from tests.simulations.lab.requirements import GO, skip_reason
 
 SEED = 1
 STEPS = 8

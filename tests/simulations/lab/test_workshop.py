@@ -12,7 +12,7 @@ from simulations.lab.workshop.matrix import Room, Workshop
 from simulations.lab.workshop.student import Laptop
 from simulations.lab.workshop.synthetic_course import synthetic_course
 from simulations.lab.workshop.venue import open_venue
-from tests.simulations.lab.test_cluster import GO, skip_reason
+from tests.simulations.lab.requirements import GO, skip_reason
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,8 +16,8 @@ from p2pmods.cli.modules.import_sources import BucketSource, DirectorySource
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.sources.upstream import file_url
 from p2pmods.store.files.manifests import manifest_name
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
+from simulations import upstream_faults as faults
 from tests.cli.module_files import contents
 from tests.proxy.limits import QUICK_RETRIES
 from tests.world import WIDGET

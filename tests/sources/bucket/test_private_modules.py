@@ -6,17 +6,16 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.go.gomod.h1 import hash_go_mod
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.manifest import Manifest, open_manifest, sign_manifest
 from tests.polling import wait_until
-from tests.sources.bucket.test_uploads import QUICK, download, key, wait_uploaded
+from tests.sources.bucket.nodes import QUICK, SECRET, download, key, private_node, upload
 from tests.world import open_world, quick_zip, zip_h1
 
 pytestmark = pytest.mark.slow
 
-SECRET = ModuleVersion("corp.example/secret", "v1.0.0")
 MOD = b"module corp.example/secret\n"
 
 
@@ -28,29 +27,15 @@ async def world(tmp_path):
         yield world
 
 
-def node(world, name, **settings):
-    bucket = (world.directory / "bucket").as_uri()
-    defaults = {"bucket": bucket, "bucket_private": True, "private": "corp.example", "no_proxy": ""}
-    return world.node(name, **defaults | settings)
-
-
-async def upload(world, name="lost", **settings) -> str:
-    """Run a seed until it has uploaded the module, and return its node ID."""
-    async with node(world, name, bucket_write=True, **settings) as seed:
-        await download(seed, SECRET)
-        await wait_uploaded(seed, SECRET)
-        return seed.node_id
-
-
 async def test_a_new_seed_restores_a_private_module_that_a_lost_seed_signed(world):
     lost = await upload(world)
     world.upstream.remove(SECRET)
-    async with node(world, "new", signers=[lost]) as seed:
+    async with private_node(world, "new", signers=[lost]) as seed:
         await download(seed, SECRET)
         assert (await seed.file(SECRET, "zip")).content == world.zips[SECRET]
-    async with node(world, "lister", signers=[lost], offline=True) as seed:
+    async with private_node(world, "lister", signers=[lost], offline=True) as seed:
         assert (await seed.get("/corp.example/secret/@v/list")).text == "v1.0.0\n"
-    async with node(world, "not-enabled", signers=[lost], bucket_private=False) as seed:
+    async with private_node(world, "not-enabled", signers=[lost], bucket_private=False) as seed:
         assert (await seed.file(SECRET, "zip")).status_code == 404
     assert not world.request_count("lookup/corp.example")
 
@@ -63,7 +48,7 @@ async def test_a_key_is_not_trusted_because_the_bucket_has_its_signature(world, 
     manifest = Manifest(SECRET, hash_go_mod(MOD), zip_h1(SECRET, forged))
     (bucket / key(SECRET)).write_bytes(forged)
     (bucket / manifest_name(SECRET)).write_bytes(sign_manifest(manifest, Ed25519PrivateKey.generate()).note)
-    async with node(world, "new", upstream="off", **({"signers": [lost]} if has_signers else {})) as seed:
+    async with private_node(world, "new", upstream="off", **({"signers": [lost]} if has_signers else {})) as seed:
         for kind in ("info", "mod", "zip"):
             response = await seed.file(SECRET, kind)
             assert response.status_code == 404
@@ -74,7 +59,7 @@ async def test_a_key_is_not_trusted_because_the_bucket_has_its_signature(world, 
 async def test_without_signers_a_go_sum_hash_is_enough_for_its_own_client(world):
     await upload(world)
     world.upstream.remove(SECRET)
-    async with node(world, "new") as laptop:
+    async with private_node(world, "new") as laptop:
         h1 = zip_h1(SECRET, world.zips[SECRET])
         assert (await laptop.node.fetcher.get(FetchRequest(FileKey(SECRET, FileKind.ZIP), h1=h1))).h1 == h1
         assert (await laptop.file(SECRET, "zip")).status_code == 404
@@ -83,7 +68,7 @@ async def test_without_signers_a_go_sum_hash_is_enough_for_its_own_client(world)
 async def test_a_tampered_zip_is_rejected_and_repaired_from_the_origin(world):
     lost, path = await upload(world), world.directory / "bucket" / key(SECRET)
     path.write_bytes(bytes(len(world.zips[SECRET])))
-    async with node(world, "new", signers=[lost], bucket_write=True) as seed:
+    async with private_node(world, "new", signers=[lost], bucket_write=True) as seed:
         assert (await seed.file(SECRET, "zip")).content == world.zips[SECRET]
         await wait_until(lambda: path.read_bytes() == world.zips[SECRET])
 
@@ -93,8 +78,8 @@ async def test_two_seeds_add_up_their_signatures_and_a_moved_tag_replaces_nothin
     original, bucket = world.zips[SECRET], world.directory / "bucket"
     assert set(open_manifest((bucket / manifest_name(SECRET)).read_bytes(), SECRET).signatures) == {first, second}
     world.publish(SECRET, b"package moved\n", recorded=False)
-    async with node(world, "c", bucket_write=True) as seed:
+    async with private_node(world, "c", bucket_write=True) as seed:
         await download(seed, SECRET)
         await wait_until(lambda: seed.node.store.manifests.has(SECRET) and not seed.node.store.bucket_queue.count())
-    async with node(world, "new", signers=[first, second], need=2) as seed:
+    async with private_node(world, "new", signers=[first, second], need=2) as seed:
         assert (await seed.file(SECRET, "zip")).content == original

@@ -22,10 +22,10 @@ from p2pmods.sources.bucket.client import Bucket, NoPermission
 from p2pmods.sources.bucket.layout import ID_KEY
 from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.sources.bucket.reader import BucketReader
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 from tests.polling import wait_until
-from tests.proxy.fetch.test_prefetch import sums
+from tests.sessions import sums
 from tests.sources.bucket.conftest import use_endpoint
 from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_until_connected, zip_h1
 

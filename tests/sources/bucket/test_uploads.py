@@ -10,26 +10,21 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.errors import Refused
 from p2pmods.config.values import DiskLimit
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.sumdb.tiles import chain
-from p2pmods.proxy.maintenance.limits import MaintenanceLimits, UploadLimits
 from p2pmods.sources.bucket.client import Bucket
 from p2pmods.store.limits import StoreLimits
 from p2pmods.testing.modzips import make_module_zip
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, World, noise, open_world
+from tests.sources.bucket.nodes import GADGET, NEWER, QUICK, download, key, uploads, wait_uploaded, writer
+from tests.world import WIDGET, noise, open_world
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = pytest.mark.slow
-
-GADGET = ModuleVersion("example.org/Acme/gadget", "v1.1.0")
-NEWER = replace(WIDGET, version="v1.2.0")
-QUICK = MaintenanceLimits(uploads=UploadLimits(batch_delay=0.01, backoff=Backoff(0.02, 0.02), recheck_interval=0.1))
 
 
 @pytest.fixture
@@ -63,31 +58,6 @@ class Puts(list[str]):
     """The keys that have been written, in order. Writes to keys that contain `refused` fail."""
 
     refused: str | None = None
-
-
-def key(module: ModuleVersion, kind: str = "zip") -> str:
-    return FileKey(module, FileKind(kind)).url_path
-
-
-def writer(world: World, url: str, name: str = "seed", **settings):
-    return world.node(name, bucket=url, bucket_write=True, **settings)
-
-
-async def download(client: Client, *modules: ModuleVersion) -> None:
-    for module in modules:
-        for kind in ("info", "mod", "zip"):
-            response = await client.file(module, kind)
-            assert response.status_code == 200, response.text
-
-
-async def uploads(client: Client):
-    return (await client.status())["bucket"]["uploads"]
-
-
-async def wait_uploaded(client: Client, *modules: ModuleVersion) -> None:
-    """Wait until the node has recorded that the zips are in the bucket."""
-    zips = client.node.store.bucket_queue.zips
-    await wait_until(lambda: all(zips().get((module.path, module.version)) for module in modules), interval=0.02)
 
 
 async def test_the_bucket_gets_the_files_after_what_verifies_them(world, bucket, puts):

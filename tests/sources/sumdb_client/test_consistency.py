@@ -23,7 +23,6 @@ from p2pmods.sources.sumdb_client.limits import SumdbLimits
 from p2pmods.testing.sumdb import ForkableLog
 from tests.go.sumdb.reference import GoClient
 from tests.sources.sumdb_client.cluster import Cluster
-from tests.sources.sumdb_client.test_growth import base
 from tests.sources.sumdb_client.world import (
     H1,
     LIMITS,
@@ -33,6 +32,7 @@ from tests.sources.sumdb_client.world import (
     install_client,
     open_node,
     poll_until,
+    shared_log,
 )
 
 if TYPE_CHECKING:
@@ -367,21 +367,21 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, expect_un
 
 @pytest.mark.slow
 async def test_older_heads_that_end_in_the_same_tile_share_one_request(data: Path) -> None:
-    log = base(65_400).fork()
+    log = shared_log(65_400).fork()
     requests = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], expect_unchecked=False)
     assert requests <= 2 + 7  # Two of the tiles are for the records.
 
 
 @pytest.mark.slow
 async def test_scattered_heads_are_rate_limited(data: Path) -> None:
-    log = base(65_400).fork()
+    log = shared_log(65_400).fork()
     requests = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], expect_unchecked=True)
     assert requests <= 1 + LIMITS.record_head_rate_limit[1]
 
 
 @pytest.mark.slow
 async def test_missing_tiles_are_not_requested_repeatedly(data: Path) -> None:
-    log = base(65_400).fork()
+    log = shared_log(65_400).fork()
     log.omit("tile/8/0/100")
     requests = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], expect_unchecked=True)
     assert requests <= 1 + 2 * LIMITS.record_head_rate_limit[1]

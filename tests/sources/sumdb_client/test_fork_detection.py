@@ -14,8 +14,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskHead, HeadBundle
 from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
 from p2pmods.testing.sumdb import ForkableLog
-from tests.sources.sumdb_client.test_growth import base
-from tests.sources.sumdb_client.world import LIMITS, TOML, LogSource, open_node
+from tests.sources.sumdb_client.world import LIMITS, TOML, LogSource, open_node, shared_log, tiles_on_disk
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,10 +23,6 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.interface import DatabaseAlarm
 
 BIG = 65_400
-
-
-def tiles_on_disk(data: Path) -> int:
-    return sum(path.is_file() for path in (data / "modules").rglob("tile/**/*"))
 
 
 def tiles_sent_for(node: CachingSumdbClient, size: int) -> set[str]:
@@ -142,7 +137,7 @@ async def test_forked_head_beyond_the_upstreams_tree_is_deferred(data: Path, sou
 
 @pytest.mark.slow
 async def test_checks_of_older_heads_are_rate_limited(data: Path, mock_clock: trio.testing.MockClock) -> None:
-    log = base(BIG).fork()
+    log = shared_log(BIG).fork()
     source = LogSource(log)
     async with open_node(data, source) as node:
         await node.supported()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import shutil
 import tempfile
 from dataclasses import dataclass, field
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,28 +18,17 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from p2pmods.go.sumdb.records import lookup_path
-from p2pmods.testing.sumdb import ForkableLog
-from tests.go.sumdb.long_log import long_log
 from tests.go.sumdb.reference import BuildFails, GoClient
-from tests.sources.sumdb_client.world import LogSource, file_client, go_client, install_client, open_node
+from tests.sources.sumdb_client.world import LogSource, file_client, go_client, install_client, open_node, shared_log
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.sources.sumdb_client.client import CachingSumdbClient
+    from p2pmods.testing.sumdb import ForkableLog
 
 CLIENTS = 3  # Client 0 is the one whose GOPATH the node reads.
-
-
-@cache
-def base(size: int) -> ForkableLog:
-    """Return a log that all tests in a process share. They must fork it before they modify it."""
-    if size > 10_000:
-        return long_log().fork(size)
-    log = ForkableLog(seed="growth")
-    log.grow(size)
-    return log
 
 
 @dataclass
@@ -152,7 +140,7 @@ async def play(history: NodeHistory, steps: list[tuple[str, int]]) -> None:
 def test_no_history_breaks_a_client(size: int, steps: list[tuple[str, int]]) -> None:
     directory = Path(tempfile.mkdtemp())
     try:
-        log = base(size).fork()
+        log = shared_log(size).fork()
         history = NodeHistory(directory, log, log.grow(3))
         trio.run(play, history, steps)
     finally:
@@ -161,7 +149,7 @@ def test_no_history_breaks_a_client(size: int, steps: list[tuple[str, int]]) -> 
 
 @pytest.mark.parametrize(("size", "growth"), [(300, 1), (300, 255), (300, 256), (300, 257), (65_400, 70)])
 async def test_each_client_of_a_growing_log_keeps_working_offline(tmp_path: Path, size: int, growth: int) -> None:
-    log = base(size).fork()
+    log = shared_log(size).fork()
     history = NodeHistory(tmp_path, log, log.grow(3))
     async with history.open() as node:
         history.connect(node)

@@ -24,9 +24,8 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
 from tests.go.sumdb.reference import BuildFails, GoClient
 from tests.sources.sumdb_client.cluster import Cluster
-from tests.sources.sumdb_client.test_growth import base
-from tests.sources.sumdb_client.test_peer_source import ATTACKS
-from tests.sources.sumdb_client.world import LogSource, file_client, go_client, install_client
+from tests.sources.sumdb_client.tampering import ATTACKS
+from tests.sources.sumdb_client.world import LogSource, file_client, go_client, install_client, shared_log
 
 if TYPE_CHECKING:
     from p2pmods.go.gomod.module import ModuleVersion
@@ -237,7 +236,7 @@ async def play(history: MeshHistory, steps: list[Step]) -> None:
 def test_no_history_of_a_mesh_breaks_a_client(size: int, steps: list[Step]) -> None:
     directory = Path(tempfile.mkdtemp())
     try:
-        log = base(size).fork()
+        log = shared_log(size).fork()
         trio.run(play, MeshHistory(directory, log, log.grow(3)), steps)
     finally:
         shutil.rmtree(directory)
@@ -248,7 +247,7 @@ def test_no_history_of_a_mesh_breaks_a_client(size: int, steps: list[Step]) -> N
 async def test_nodes_that_exchanged_heads_online_share_all_records_offline(
     tmp_path: Path, size: int, growth: int
 ) -> None:
-    log = base(size).fork()
+    log = shared_log(size).fork()
     history = MeshHistory(tmp_path, log, log.grow(1))
     async with AsyncExitStack() as stack:
         await history.open(stack)

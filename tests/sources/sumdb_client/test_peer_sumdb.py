@@ -19,8 +19,7 @@ from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.peer_source import NoPeers
 from p2pmods.store.files.sumdb import SumdbFiles
 from tests.privacy import FixedPrivacy
-from tests.sources.sumdb_client.test_fork_detection import tiles_on_disk
-from tests.sources.sumdb_client.world import LIMITS, TOML, LogSource
+from tests.sources.sumdb_client.world import LIMITS, TOML, LogSource, tiles_on_disk
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

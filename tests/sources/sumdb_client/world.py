@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from typing import TYPE_CHECKING
 
 import pytest
@@ -17,6 +18,8 @@ from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_versi
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.sources.sumdb_client.client import CachingSumdbClient, SumdbStorage
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
+from p2pmods.testing.sumdb import ForkableLog
+from tests.go.sumdb.long_log import long_log
 from tests.go.sumdb.reference import BuildFails, GoClient
 
 if TYPE_CHECKING:
@@ -24,7 +27,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.sources.sumdb_client.interface import DatabaseAlarm, SumdbClient
-    from p2pmods.testing.sumdb import ForkableLog
 
 LIMITS = SumdbLimits()
 H1 = "h1:" + "A" * 43 + "="
@@ -150,3 +152,17 @@ async def direct_client(log: ForkableLog, *modules: ModuleVersion) -> GoClient:
     for module in modules:
         await client.lookup(lookup_path(module))
     return client
+
+
+def tiles_on_disk(data: Path) -> int:
+    return sum(path.is_file() for path in (data / "modules").rglob("tile/**/*"))
+
+
+@cache
+def shared_log(size: int) -> ForkableLog:
+    """Return a log that all tests in a process share. They must fork it before they modify it."""
+    if size > 10_000:
+        return long_log().fork(size)
+    log = ForkableLog(seed="growth")
+    log.grow(size)
+    return log

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -42,3 +43,9 @@ class RawServer:
             pass
         finally:
             await trio.aclose_forcefully(stream)
+
+
+async def pump(source: trio.abc.ReceiveStream, target: trio.abc.SendStream) -> None:
+    with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+        async for data in source:
+            await target.send_all(data)

@@ -19,8 +19,9 @@ from p2pmods.sources.upstream.net.streams import BATCH_TIMEOUT, ConnectionLost
 from p2pmods.sources.upstream.proxy.client import SLOW_REQUEST_LOG_DELAY, ProxyClient
 from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.sources.upstream.sink import BytesSink
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.testing.upstream_exchange import UpstreamExchange, send
+from simulations import upstream_faults as faults
 from tests.sources.upstream.world import MOD, QUICK, ZIP, ZIP_KEY
 
 if TYPE_CHECKING:
@@ -39,10 +40,10 @@ class Slow:
         self.requested = trio.Event()
         self.release = trio.Event()
 
-    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+    async def __call__(self, exchange: UpstreamExchange) -> None:
         self.requested.set()
         await self.release.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
 
 @pytest.fixture
@@ -112,7 +113,7 @@ async def test_slow_request_is_logged_once(
 class Stalling(Slow):
     """A fault that sends the start of the body, and the rest once `release` is set."""
 
-    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+    async def __call__(self, exchange: UpstreamExchange) -> None:
         await exchange.send_head(exchange.response)
         await trio.testing.wait_all_tasks_blocked()  # The client reads the head alone, and then waits for a batch.
         await exchange.stream.send_all(exchange.response.body[:10])
@@ -159,7 +160,7 @@ async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
     """The exception is a zip that would have to be downloaded again from the start."""
 
     class Zip(Stalling):
-        async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+        async def __call__(self, exchange: UpstreamExchange) -> None:
             ranges = {"Accept-Ranges": "bytes" if has_ranges else ""}
             response = replace(exchange.response, headers={**exchange.response.headers, **ranges})
             await super().__call__(replace(exchange, response=response))

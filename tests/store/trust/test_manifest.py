@@ -13,11 +13,7 @@ from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.go.sumdb.note import make_signer
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.trust.manifest import Manifest, SignedManifest, Signers, open_manifest, sign_manifest
-
-LIB = ModuleVersion("git.corp.example/lib", "v1.2.0")
-ANN, BOB = (Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in (1, 2))
-TEXT = Manifest(LIB, h1_text(b"\1" * 32), h1_text(b"\2" * 32))
-SIGNED = sign_manifest(TEXT, ANN)
+from tests.store.trust.signed_manifest import ANN, BOB, LIB, SIGNED, TEXT
 
 
 def test_signatures_on_the_same_text_are_merged() -> None:

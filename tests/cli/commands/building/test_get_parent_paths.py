@@ -10,8 +10,8 @@ from p2pmods.base.system import file_watch
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.testing import upstream_faults as faults
-from tests.cli.commands.building.test_refusal_table import NOTICE, NodeOwner
+from simulations import upstream_faults as faults
+from tests.cli.commands.refusals import NOTICE, NodeOwner
 from tests.world import quick_zip, zip_h1
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import trio
 from p2pmods.config.joined_swarms import format_invite
 from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import write_files
-from tests.cli.commands.machine.test_init import SECRET, TEAM
+from tests.cli.commands.machines import SECRET, TEAM
 from tests.cli.runner import is_one_error
 from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox
 from tests.polling import wait_until

@@ -7,47 +7,34 @@ from __future__ import annotations
 
 import json
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import pytest
-import structlog.testing
-import trio
 
 from p2pmods.base.system import file_watch
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.transfer.messages import MOD, GetMetadata
 from p2pmods.proxy.ingest.burst_detector import BurstDetector
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
-from tests.cli.runner import CommandResult, p2pmods_in_process
-from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
-from tests.sources.bucket.test_private_modules import SECRET, upload
-from tests.sources.bucket.test_private_modules import node as bucket_node
-from tests.sources.bucket.test_uploads import download
+from tests.cli.commands.refusals import KINDS, NOTICE, ON_DISK, REASONS, NodeOwner, http_errors, rows
+from tests.sessions import command, go_sum
+from tests.sources.bucket.nodes import SECRET, download, private_node, upload
+from tests.store.module_caches import fill_module_cache
 from tests.world import Client, World, open_cluster, wait_until_connected
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from pathlib import Path
 
 pytestmark = pytest.mark.slow
 
-NOTICE: Final = "The module proxy considers this module to be malicious"
 RULE: Final = '[[deny]]\nmodule = "example.org/*/denied"\nreason = "steals credentials"\n'
-REASONS: Final = {"denied": "steals credentials", "removed": "blocked with `p2pmods rm`", "malware": "as malware"}
-KINDS: Final = ("allowed", *REASONS)
-ON_DISK: Final = ("store", "modcache", "pinned")
 
 
 @pytest.fixture(autouse=True)
 def _reload_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_watch, "CHECK_INTERVAL", 0.0)
-
-
-def rows(*places: str, kinds: Iterable[str] = KINDS) -> list[ModuleVersion]:
-    return [ModuleVersion(f"example.org/{place}/{kind}", "v1.0.0") for place in places for kind in kinds]
 
 
 def kind_of(module: ModuleVersion) -> str:
@@ -72,83 +59,6 @@ def refuse(world: World, node: Client, modules: Iterable[ModuleVersion]) -> None
         elif kind_of(module) == "malware":
             world.upstream.fault(f"{module.path}/@v/{module.version}", faults.status(403, NOTICE))
             node.node.store.withdraw(module, MarkState.MALWARE, NOTICE)
-
-
-async def http_errors(
-    world: World, node: Client, modules: list[ModuleVersion], kind: str = "zip"
-) -> dict[ModuleVersion, str]:
-    """Request one file of each version as a command with their go.sum lines does, and return the errors."""
-    get = await command(node, "".join(go_sum(world, module) for module in modules))
-    responses = {module: await get(module, kind) for module in modules}
-    return {module: response.text for module, response in responses.items() if response.status_code != 200}
-
-
-@dataclass
-class NodeOwner:
-    """A user whose node is `world.node()`."""
-
-    world: World
-
-    @property
-    def module_cache(self) -> Path:
-        return self.world.directory / "modcache"
-
-    @property
-    def drive(self) -> Path:
-        """The directory from which the pinned versions are imported."""
-        return self.world.directory / "drive" / "cache" / "download"
-
-    @property
-    def env(self) -> dict[str, str]:
-        return {
-            "P2PMODS_DATA": str(self.world.directory / "node"),
-            "P2PMODS_UPSTREAM": self.world.upstream.url,
-            "P2PMODS_MESH": "off",
-            "GOMODCACHE": str(self.module_cache),
-            "GOSUMDB": self.world.log.verifier_key,
-            "GONOSUMDB": "example.org/pinned",
-            "GOFLAGS": "-modcacherw",
-            "GOTOOLCHAIN": "local",
-            "GOPROXY": "off",
-            "GOENV": "off",
-        }
-
-    async def start(self, stack: AsyncExitStack) -> Client:
-        """Start the node, and put the versions of `ON_DISK` in their places."""
-        for module in rows(*ON_DISK):
-            self.world.publish(module, recorded="pinned" not in module.path)
-        for directory, place in ((self.module_cache, "modcache"), (self.world.directory / "drive", "pinned")):
-            for module in rows(place):
-                fill_module_cache(self.world, directory, module)
-                self.world.upstream.remove(module)
-        settings = {"module_cache": str(self.module_cache), "private": None}
-        node = await stack.enter_async_context(self.world.node(environ=self.env, **settings))
-        assert await http_errors(self.world, node, rows("store")) == {}
-        assert await http_errors(self.world, node, rows("store"), "mod") == {}
-        assert (await self.run("import", self.drive)).status == 0
-        assert all(map(node.node.store.pinned.files_for, rows("pinned")))
-        return node
-
-    def project(self, modules: list[ModuleVersion]) -> Path:
-        directory = self.world.directory / "project"
-        directory.mkdir(exist_ok=True)
-        requires = "".join(f"require {module.path} {module.version}\n" for module in modules)
-        (directory / "go.mod").write_text(f"module app\n\ngo 1.21\n{requires}")
-        (directory / "go.sum").write_text("".join(go_sum(self.world, module) for module in modules))
-        (directory / "app.go").write_text("package app\n" + "".join(f'import _ "{m.path}"\n' for m in modules))
-        return directory
-
-    async def run(self, *arguments: str | Path, **env: str) -> CommandResult:
-        with structlog.testing.capture_logs():  # The node would log to the command's standard output.
-            return await trio.to_thread.run_sync(lambda: p2pmods_in_process(*arguments, env=self.env | env))
-
-    async def check(self, modules: list[ModuleVersion], **env: str) -> dict[ModuleVersion, str]:
-        done = await self.run("check", self.project(modules), "--json", **env)
-        report = json.loads(done.out)
-        errors = {ModuleVersion(item["module"], item["version"]): item["reason"] for item in report["denied"]}
-        assert done.status == bool(errors), report
-        assert {name.rpartition(".")[0] for name in report["nowhere"]} == set(map(str, errors))
-        return errors
 
 
 @pytest.mark.go
@@ -333,7 +243,7 @@ async def test_a_file_whose_signer_is_no_longer_trusted_counts_only_with_its_has
     world.publish(SECRET, recorded=False)
     owner, lost = NodeOwner(world), await upload(world)
     world.upstream.remove(SECRET)
-    async with bucket_node(world, "node", signers=[lost]) as laptop:
+    async with private_node(world, "node", signers=[lost]) as laptop:
         await download(laptop, SECRET)
         other = laptop.node_id
     assert await missing(lost) == await missing(other) == await missing(other, PATH="") == set()

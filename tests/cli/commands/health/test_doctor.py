@@ -18,13 +18,11 @@ import trio
 
 from p2pmods import __version__
 from p2pmods.base.system.files import network_file_system_type
-from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.commands.health.doctor import check_goproxy, merge
 from p2pmods.cli.doctor import disk_checks
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
-from p2pmods.cli.report.mesh import swarms_of
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
@@ -32,6 +30,7 @@ from p2pmods.config.values import Address
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, Severity, find_problems, settings_report
 from p2pmods.node.control.verdict import go_report
+from tests.cli.commands.health.status_report import PUBLIC, make_report
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import GREET, Sandbox, read_until
 from tests.config.teams import write_joined_swarms
@@ -42,7 +41,6 @@ if TYPE_CHECKING:
 GO_DEFAULTS = {"GOPROXY": "https://proxy.example,direct", "GOSUMDB": "sum.golang.org", "GOFLAGS": ""}
 PLACES = ("goroot", "user", "goroot user", "shell", "shell user", "shell goroot", "empty user", "goroot alone")
 PRINT_ENVIRONMENT = "import json, os; print(json.dumps(dict(os.environ)))"
-PUBLIC = {"name": "public", "members": 1, "address": "10.0.0.5:3071"}
 OFFICE = {"name": "office", "members": 1, "address": "10.0.0.5:3072", "role": "director"}
 MOUNTS = """\
 22 1 8:1 / / rw - ext4 /dev/sda1 rw
@@ -227,53 +225,6 @@ def test_private_modules_that_go_cannot_get_from_the_team_are_reported(
 
 def make_config(data: Path, **settings: str) -> Config:
     return load_config({"data": str(data), **settings}, {}, lambda: None)
-
-
-def make_report(**changes: Any) -> dict[str, Any]:
-    """Return the status of a node that has run for a minute. Names in `changes` separate nested keys with `__`."""
-    report: dict[str, Any] = {
-        "api": "http://127.0.0.1:3070",
-        "go": {"set_up": True, "uses_node": True, "strict": False},
-        "settings": {"detects_metered": True},
-        "alarms": [],
-        "failures": [],
-        "trouble": None,
-        "uptime_s": 60.0,
-        "peer": "10.0.0.5:3071",
-        "held": {"unproven": 3},
-        "upstream": {"state": "online"},
-        "sumdb": {"name": "sum.golang.org", "state": "ok", "problem": None},
-        "mesh": {
-            "state": "on",
-            "problem": None,
-            "swarm": "public",
-            "role": "director",
-            "mdns": True,
-            "unreached": [],
-            "reluctance": None,
-            "offered": 0,
-        },
-        "swarms": [PUBLIC],
-        "peers": [
-            {"state": "alive", "node_id": "fpqapaj7xx", "name": "ada-laptop", "version": "9.9", "swarm": "public"}
-        ],
-        "health": {
-            "clock_error": 2.0,
-            "failing": [],
-            "captive": False,
-            "mdns": None,
-            "silent": 0,
-            "vpn": "beside",
-            "outdated": [],
-        },
-    }
-    for name, value in changes.items():
-        *parts, last = name.split("__")
-        parent = report
-        for part in parts:
-            parent = parent[part]
-        parent[last] = value
-    return add_codes(report) | {"swarms": swarms_of(report)}  # It has no codes, like that of an older node.
 
 
 def rows_of(report: dict[str, Any]) -> list[Finding]:

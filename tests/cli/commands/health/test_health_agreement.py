@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.system import file_watch
-from tests.cli.commands.building.test_refusal_table import NodeOwner
+from tests.cli.commands.refusals import NodeOwner
 
 if TYPE_CHECKING:
     from tests.world import World

@@ -35,18 +35,8 @@ from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.cli.sandbox import CONFIG_HOME, Sandbox, read_until
 from tests.polling import wait_until_sync
 from tests.scripts import script
-from tests.service_managers import fake_launchctl
+from tests.service_managers import SYSTEMCTL, fake_launchctl
 
-SYSTEMCTL = """#!{python}
-import shlex, subprocess, sys
-if "restart" in sys.argv:
-    with open({unit!r}) as unit:
-        [command] = [line for line in unit if line.startswith("ExecStart=:")]
-    quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-    subprocess.Popen(shlex.split(command.removeprefix("ExecStart=:")), **quiet, start_new_session=True)
-if "show" in sys.argv:
-    print("MainPID=17\\nRestart=always")
-"""
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="systemd")
 on_posix = pytest.mark.posix("systemd or launchd")
 

@@ -15,7 +15,7 @@ from p2pmods.base.httpd.parser import ServerLimits
 from p2pmods.cli import signals
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.installer.service import lifecycle
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from tests.cli.sandbox import GREET, Sandbox, read_until
 
 if TYPE_CHECKING:
@@ -33,10 +33,10 @@ class HeldResponse:
         self.requested, self.release = trio.Event(), trio.Event()
         sandbox.upstream.fault(ZIP, self)
 
-    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+    async def __call__(self, exchange: UpstreamExchange) -> None:
         self.requested.set()
         await self.release.wait()
-        await faults.send(exchange)
+        await send(exchange)
 
 
 async def node_url(sandbox: Sandbox, process: Popen[str]) -> httpx.URL:

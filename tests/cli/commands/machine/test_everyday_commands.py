@@ -26,7 +26,7 @@ from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE
 from p2pmods.protocol.replication.needs import Need
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.cli.sandbox import COLOR, GREET, NEWER
 from tests.scripts import script
 from tests.service_managers import fake_launchctl

@@ -15,9 +15,8 @@ from p2pmods.base.system import macos
 from p2pmods.cli.commands.machine import init
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
-from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.go.gomod.patterns import Patterns
 from simulations.virtual.git_repos import GitHost
+from tests.cli.commands.machines import SECRET, TEAM
 from tests.cli.runner import answer, is_one_error, p2pmods
 from tests.scripts import require_git
 
@@ -28,8 +27,6 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.go, pytest.mark.posix("a shell script as the service manager")]
 
-SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")  # `go` resolves this path without contacting the host.
-TEAM = PrivateSwarm("office", b"\x5a" * 32, patterns=Patterns("git.corp.example"))
 INVITE = format_invite(TEAM)
 
 

@@ -22,6 +22,7 @@ from p2pmods.config.setup_record import SetupRecord
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.config.teams import write_joined_swarms
+from tests.go_commands import go_env
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -48,10 +49,6 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> P
 @pytest.fixture
 def env_file(tmp_path: Path) -> Path:
     return tmp_path / "goenv"
-
-
-def go_env(go: Path, *arguments: str) -> str:
-    return subprocess.run([go, "env", *arguments], check=True, capture_output=True, text=True).stdout.strip()
 
 
 def test_setup_prepends_the_node_and_undo_removes_it(go_command: Path, env_file: Path) -> None:

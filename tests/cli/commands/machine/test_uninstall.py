@@ -15,10 +15,9 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
 from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
-from tests.cli.commands.lifecycle.test_service import SYSTEMCTL
 from tests.cli.runner import answer, p2pmods_in_process
 from tests.cli.sandbox import CONFIG_HOME, GREET, Sandbox, read_until
-from tests.service_managers import fake_launchctl
+from tests.service_managers import SYSTEMCTL, fake_launchctl
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.cli.commands.teams.test_team import create, succeeds
+from tests.cli.commands.machines import create_team, succeeds
 from tests.polling import wait_until
 
 pytestmark = [
@@ -31,7 +31,7 @@ async def wait_present(user, *names):
 @pytest.mark.parametrize("kind", ["running", "stopped", "server"])
 async def test_teammates_learn_that_the_machine_has_left(machine, kind):
     ann, bob = machine("ann"), machine("bob")
-    invite, _ = await create(ann)
+    invite, _ = await create_team(ann)
     if kind == "server":
         bob.data.mkdir(0o700)
         (bob.data / "config.toml").write_text(f'swarm = "{invite}"\n')
@@ -50,7 +50,7 @@ async def test_teammates_learn_that_the_machine_has_left(machine, kind):
 
 async def test_last_administrator_is_warned_before_anything_is_removed(machine):
     ann, bob = machine("ann"), machine("bob")
-    await bob.set_up("join", (await create(ann))[0])
+    await bob.set_up("join", (await create_team(ann))[0])
     await wait_present(ann, "ann", "bob")
     await succeeds(bob, "stop")
     for _state in ("running", "stopped"):
@@ -65,7 +65,7 @@ async def test_last_administrator_is_warned_before_anything_is_removed(machine):
 @pytest.mark.usefixtures("node_processes")
 async def test_node_that_cannot_start_is_removed_with_a_warning(machine):
     ann = machine("ann")
-    await create(ann)
+    await create_team(ann)
     await succeeds(ann, "stop")
     assert "cannot tell the team" in await ann.set_up("uninstall", P2PMODS_PEER_LISTEN="192.0.2.1:3072")
     assert not ann.data.exists()

@@ -21,7 +21,7 @@ from p2pmods.store.trust.manifest import Manifest, sign_manifest
 from p2pmods.testing.modzips import make_module_zip
 from tests.cli.module_files import contents
 from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox, User
-from tests.proxy.fetch.test_upstream_block_check import MALWARE
+from tests.proxy.fetch.malware import MALWARE
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from p2pmods.config.team_document import document_path, policy_copy_path
-from tests.cli.commands.teams.test_team import create, fails, succeeds
+from tests.cli.commands.machines import create_team, fails, succeeds
 from tests.cli.sandbox import GREET
 
 pytestmark = [
@@ -21,7 +21,7 @@ PREVIOUS = "so the previous one applies"
 
 async def test_commands_report_a_damaged_document_whether_or_not_the_node_runs(machine):
     ann = machine("ann")
-    await create(ann)
+    await create_team(ann)
     project, file = ann.sandbox.project(GREET), ann.home / "policy.toml"
     await succeeds(ann, "get", str(project))
     file.write_text(f'deny = "{GREET.path}"')
@@ -46,7 +46,7 @@ async def test_commands_report_a_damaged_document_whether_or_not_the_node_runs(m
 
 async def test_job_says_so_if_the_running_node_is_not_in_its_team(machine):
     ann, runner = machine("ann"), machine("runner")
-    await create(ann)
+    await create_team(ann)
     value = (await succeeds(ann, "team", "invite", "--ci", "runners")).strip()
     await runner.set_up("init", "other")
     assert "policy" not in (await runner.run("run", "--", "true")).err
@@ -56,7 +56,7 @@ async def test_job_says_so_if_the_running_node_is_not_in_its_team(machine):
 @pytest.mark.slow
 async def test_job_without_the_latest_policy_says_so_and_keeps_the_exit_status(machine):
     ann, cached, fresh = machine("ann"), machine("cached"), machine("fresh")
-    await create(ann)
+    await create_team(ann)
     value = (await succeeds(ann, "team", "invite", "--ci", "runners")).strip()
 
     async def warnings(job, status):

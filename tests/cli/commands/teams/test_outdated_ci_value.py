@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cli.commands.teams.test_team import create, fails, succeeds
+from tests.cli.commands.machines import create_team, fails, succeeds
 
 pytestmark = [
     pytest.mark.slow,
@@ -15,7 +15,7 @@ pytestmark = [
 
 async def test_new_private_path_needs_a_new_ci_value(machine):
     ann, job = machine("ann"), machine("job")
-    await create(ann, "--private", "old.example")
+    await create_team(ann, "--private", "old.example")
     value = (await succeeds(ann, "team", "invite", "--ci", "github")).strip()
     file = ann.home / "policy.toml"
     for cooldown, is_new in (("1d", True), ("2d", False)):

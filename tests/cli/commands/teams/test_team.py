@@ -12,6 +12,7 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config.joined_swarms import format_invite, parse_invite, read_joined_swarms
+from tests.cli.commands.machines import create_team, fails, succeeds
 from tests.cli.runner import answer, is_one_error
 from tests.cli.sandbox import GREET
 from tests.polling import wait_until
@@ -23,25 +24,6 @@ pytestmark = [
 ]
 
 
-async def create(ann, *flags):
-    """Return the invite and the recovery code."""
-    output = await ann.set_up("team", "create", "office", *flags)
-    return output.splitlines()[-1].removeprefix("p2pmods join "), re.search(r"(\w{4}-){7}\w{4}", output)[0]
-
-
-async def succeeds(user, *arguments, **env):
-    done = await user.run(*arguments, **env)
-    assert done.status == 0, done
-    return done.out
-
-
-async def fails(user, *arguments, **env):
-    done = await user.run(*arguments, **env)
-    assert done.status != 0
-    assert "Traceback" not in done.err
-    return done.err
-
-
 async def roles(user):
     return {
         item["name"]: item["role"] for item in json.loads(await succeeds(user, "team", "list", "--json"))["members"]
@@ -51,7 +33,7 @@ async def roles(user):
 async def test_administrator_runs_a_team_from_creation_to_removal(machine, monkeypatch):
     ann, bob, eve = machine("ann"), machine("bob"), machine("eve")
     untouched = sorted(bob.goenv.read_text().splitlines())
-    invite, code = await create(ann, "--private", "git.corp.example")
+    invite, code = await create_team(ann, "--private", "git.corp.example")
     assert not any(code.encode() in data for data in ann.files().values())
     for user in (bob, eve):
         assert "online" in await user.set_up("join", invite)
@@ -96,7 +78,7 @@ async def test_administrator_runs_a_team_from_creation_to_removal(machine, monke
 
 async def test_a_leaked_invite_is_replaced(machine):
     ann, bob, eve = machine("ann"), machine("bob"), machine("eve")
-    leaked, _ = await create(ann)
+    leaked, _ = await create_team(ann)
     await bob.set_up("join", leaked)
     assert "ask ann" in await fails(bob, "team", "invite", "--revoke")
     assert "team remove" in await fails(ann, "team", "invite", "--revoke", "--ci", "github")
@@ -110,7 +92,7 @@ async def test_a_leaked_invite_is_replaced(machine):
 async def test_setup_repairs_gos_settings_and_never_creates_a_team(machine):
     ann = machine("ann")
     assert "not set up yet" in await fails(ann, "team", "setup", "--yes")
-    await create(ann, "--private", "git.corp.example", "--public")
+    await create_team(ann, "--private", "git.corp.example", "--public")
     teams = read_joined_swarms(ann.data)
     assert "not in a team named ofice" in await fails(ann, "team", "setup", "--team", "ofice", "--yes")
     await succeeds(ann, "setup", "--undo")
@@ -129,7 +111,7 @@ async def _lists(user, count):
 
 async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consent(machine):
     ann, bob = machine("ann"), machine("bob")
-    await bob.set_up("team", "join", (await create(ann))[0])
+    await bob.set_up("team", "join", (await create_team(ann))[0])
     project, file = ann.sandbox.project(GREET), ann.home / "policy.toml"
     await succeeds(ann, "get", str(project))
     rule = f'[[deny]]\nmodule = "{GREET.path}"\n'
@@ -172,7 +154,7 @@ async def test_policy_is_previewed_applied_and_its_private_paths_wait_for_consen
 
 async def test_bad_ticket_changes_nothing_and_a_good_one_waits_for_a_member(machine, monkeypatch):
     ann, bob = machine("ann"), machine("bob")
-    invite, _ = await create(ann, "--private", "git.corp.example")
+    invite, _ = await create_team(ann, "--private", "git.corp.example")
     short = (await succeeds(ann, "team", "invite", "--expires", "1s")).split()[-1]
     team, before = parse_invite(invite), bob.files()
     forged = format_invite(replace(team, ticket=replace(team.ticket, expires=team.ticket.expires + 1)))

@@ -18,7 +18,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
-from tests.sources.upstream.net.test_web_proxy import pump
+from tests.sources.upstream.raw_server import pump
 from tests.sources.upstream.world import QUICK
 
 if TYPE_CHECKING:

@@ -18,8 +18,9 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.web_proxy import WebProxies, read_web_proxies
 from p2pmods.sources.upstream.proxy.client import ProxyClient
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
+from tests.sources.upstream.raw_server import pump
 from tests.sources.upstream.world import QUICK, ZIP
 
 if TYPE_CHECKING:
@@ -116,12 +117,6 @@ class WebProxy:
             nursery.start_soon(pump, stream, upstream)
             await pump(upstream, stream)
             nursery.cancel_scope.cancel()
-
-
-async def pump(source: trio.abc.ReceiveStream, target: trio.abc.SendStream) -> None:
-    with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-        async for data in source:
-            await target.send_all(data)
 
 
 @asynccontextmanager

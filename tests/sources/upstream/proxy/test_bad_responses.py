@@ -15,7 +15,8 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.response_classification import check_body_start
 from p2pmods.sources.upstream.sink import BytesSink, TransferListener
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import FakeResponse, Fault, UpstreamExchange, send
+from simulations import upstream_faults as faults
 from tests.sources.upstream.world import INFO, MOD, QUICK, ZIP, ZIP_KEY, upstream
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ async def test_body_longer_than_content_length_is_truncated(fake: FakeUpstream, 
     "fault", [faults.reset(), faults.reset(200_000), faults.truncated(200_000), faults.stall(99)]
 )
 async def test_interrupted_download_is_completed(
-    fake: FakeUpstream, impatient_client: ProxyClient, fault: faults.Fault
+    fake: FakeUpstream, impatient_client: ProxyClient, fault: Fault
 ) -> None:
     fake.fault(".zip", fault, times=1)
     assert await fetch(fake, impatient_client) == ZIP
@@ -149,7 +150,7 @@ async def test_interrupted_zip_resumes_with_a_range_request(fake: FakeUpstream, 
 async def test_zip_that_changes_during_resumption_is_restarted(fake: FakeUpstream, client: ProxyClient) -> None:
     other = ZIP[:1000] + b"!" + ZIP[1000:]
 
-    async def truncate_and_change(exchange: faults.UpstreamExchange) -> None:
+    async def truncate_and_change(exchange: UpstreamExchange) -> None:
         fake.files[f"/{ZIP_KEY.url_path}"] = other
         await faults.truncated(200_000)(exchange)
 
@@ -164,9 +165,9 @@ async def test_download_restarts_if_the_server_ignores_range(fake: FakeUpstream,
 
 
 async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeUpstream, client: ProxyClient) -> None:
-    async def wrong_range(exchange: faults.UpstreamExchange) -> None:
+    async def wrong_range(exchange: UpstreamExchange) -> None:
         headers = {"Content-Range": f"bytes 5-{len(ZIP) - 1}/{len(ZIP)}"}
-        await faults.send(with_response(exchange, faults.FakeResponse(206, ZIP[5:], headers)))
+        await send(with_response(exchange, FakeResponse(206, ZIP[5:], headers)))
 
     fake.fault(".zip", faults.truncated(200_000), times=1)
     fake.fault(".zip", wrong_range, times=1)
@@ -178,9 +179,9 @@ async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeU
 async def test_resumed_body_of_the_wrong_length_is_not_accepted(
     fake: FakeUpstream, client: ProxyClient, rest: bytes
 ) -> None:
-    async def wrong_length(exchange: faults.UpstreamExchange) -> None:
+    async def wrong_length(exchange: UpstreamExchange) -> None:
         headers = {"Content-Range": f"bytes 200000-{len(ZIP) - 1}/{len(ZIP)}"}
-        await faults.send(with_response(exchange, faults.FakeResponse(206, rest, headers)))
+        await send(with_response(exchange, FakeResponse(206, rest, headers)))
 
     fake.fault(".zip", faults.truncated(200_000), times=1)
     fake.fault(".zip", wrong_length, times=1)
@@ -206,7 +207,7 @@ async def test_login_page_is_reported_as_a_captive_portal(
 
 @pytest.mark.parametrize("portal", [faults.login_page(), faults.status(511)], ids=["login page", "511"])
 async def test_captive_portal_is_remembered_until_a_file_arrives(
-    fake: FakeUpstream, client: ProxyClient, portal: faults.Fault
+    fake: FakeUpstream, client: ProxyClient, portal: Fault
 ) -> None:
     fake.fault(".zip", portal, times=1)
     await failure(fake, client, ZIP_KEY)
@@ -220,9 +221,7 @@ async def test_captive_portal_is_remembered_until_a_file_arrives(
 
 
 @pytest.mark.parametrize("fault", [faults.status(404), faults.status(503), faults.status(403)])
-async def test_other_failures_are_not_a_captive_portal(
-    fake: FakeUpstream, client: ProxyClient, fault: faults.Fault
-) -> None:
+async def test_other_failures_are_not_a_captive_portal(fake: FakeUpstream, client: ProxyClient, fault: Fault) -> None:
     fake.fault(".zip", fault)
     await failure(fake, client, ZIP_KEY)
     assert not upstream(fake.url, client).statistics().is_captive
@@ -315,9 +314,9 @@ async def test_missing_response_times_out(fake: FakeUpstream, impatient_client: 
     assert len(fake.requests) == 1
 
 
-def encoded(body: bytes, encoding: str = "gzip") -> faults.Fault:
-    async def fault(exchange: faults.UpstreamExchange) -> None:
-        await faults.send(with_response(exchange, faults.FakeResponse(200, body, {"Content-Encoding": encoding})))
+def encoded(body: bytes, encoding: str = "gzip") -> Fault:
+    async def fault(exchange: UpstreamExchange) -> None:
+        await send(with_response(exchange, FakeResponse(200, body, {"Content-Encoding": encoding})))
 
     return fault
 
@@ -338,7 +337,7 @@ async def test_unsolicited_gzip_is_decompressed(fake: FakeUpstream, client: Prox
     ],
 )
 async def test_invalid_truncated_oversized_or_unknown_encoding_is_rejected(
-    fake: FakeUpstream, client: ProxyClient, fault: faults.Fault, reason: str
+    fake: FakeUpstream, client: ProxyClient, fault: Fault, reason: str
 ) -> None:
     fake.fault(".mod", fault)
     assert reason in (await failure(fake, client, MOD)).reason
@@ -351,7 +350,7 @@ async def test_invalid_truncated_oversized_or_unknown_encoding_is_rejected(
 async def test_non_http_response_is_reported_as_unavailable(
     fake: FakeUpstream, client: ProxyClient, garbage: bytes
 ) -> None:
-    async def not_http(exchange: faults.UpstreamExchange) -> None:
+    async def not_http(exchange: UpstreamExchange) -> None:
         await exchange.stream.send_all(garbage)
         await exchange.stream.aclose()
 
@@ -359,7 +358,7 @@ async def test_non_http_response_is_reported_as_unavailable(
     assert isinstance(await failure(fake, client, MOD), Unavailable)
 
 
-def with_response(exchange: faults.UpstreamExchange, response: faults.FakeResponse) -> faults.UpstreamExchange:
+def with_response(exchange: UpstreamExchange, response: FakeResponse) -> UpstreamExchange:
     return replace(exchange, response=response)
 
 

@@ -24,6 +24,7 @@ from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
 from tests.scripts import require_git
+from tests.sources.upstream.vcs.clients import resolve_nothing
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -36,10 +37,6 @@ posix = pytest.mark.posix("a script with a #! line")
 def make_client_env(**environ: str) -> ClientEnvironment:
     """Return a client environment in which `github.com/corp` is private."""
     return ClientEnvironment({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp"))
-
-
-async def resolve_nothing(host: str) -> list[str]:
-    return []
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.hosts import INCREASE_DELAY, AdaptiveConcurrency
 from p2pmods.sources.upstream.proxy.retries import RetrySchedule
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 
 if TYPE_CHECKING:
     from p2pmods.testing.upstream import FakeUpstream

@@ -27,8 +27,8 @@ from p2pmods.sources.upstream.proxy.goauth import (
 )
 from p2pmods.sources.upstream.proxy.url import parse_request_url, resolve_redirect
 from p2pmods.sources.upstream.sink import BytesSink
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 from tests.sources.upstream.world import MOD, QUICK, WIDGET, ZIP, upstream
 
 if TYPE_CHECKING:

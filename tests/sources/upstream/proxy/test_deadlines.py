@@ -14,13 +14,14 @@ from p2pmods.base.errors import Unavailable
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
-from p2pmods.testing import upstream_faults as faults
+from simulations import upstream_faults as faults
 from tests.sources.upstream.world import QUICK, ZIP_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.testing.upstream import FakeUpstream
+    from p2pmods.testing.upstream_exchange import Fault
 
 SHORT = 0.2  # seconds
 LONG_TIMEOUTS = replace(
@@ -59,7 +60,7 @@ async def test_tls_handshake_times_out() -> None:
 
 
 @pytest.mark.parametrize("fault", [faults.hang(), faults.stall(1000), faults.trickle(1000, every=0.01)])
-async def test_total_timeout_applies_at_every_stage(fake: FakeUpstream, fault: faults.Fault) -> None:
+async def test_total_timeout_applies_at_every_stage(fake: FakeUpstream, fault: Fault) -> None:
     fake.fault(".zip", fault)
     limits = replace(LONG_TIMEOUTS, zip_total_timeout=SHORT)
     with client_with(limits) as client, pytest.raises(Unavailable, match="download timed out after"):

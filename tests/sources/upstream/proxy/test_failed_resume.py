@@ -11,7 +11,8 @@ from p2pmods.base.errors import NotFound
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
-from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange, send
+from simulations import upstream_faults as faults
 from tests.sources.upstream.world import ZIP, ZIP_KEY
 
 if TYPE_CHECKING:
@@ -26,8 +27,8 @@ async def download(fake: FakeUpstream) -> bytes:
         client.close()
 
 
-async def whole_file_as_range(exchange: faults.UpstreamExchange) -> None:
-    await faults.send(replace(exchange, response=replace(exchange.response, body=ZIP)))
+async def whole_file_as_range(exchange: UpstreamExchange) -> None:
+    await send(replace(exchange, response=replace(exchange.response, body=ZIP)))
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,7 @@ async def whole_file_as_range(exchange: faults.UpstreamExchange) -> None:
     [*map(faults.status, (400, 403, 404, 500)), faults.reset(), faults.login_page(), whole_file_as_range],
     ids=["400", "403", "404", "500", "reset", "login page", "whole file as a range"],
 )
-async def test_a_plain_request_follows_any_failure_to_resume(fake: FakeUpstream, fault: faults.Fault) -> None:
+async def test_a_plain_request_follows_any_failure_to_resume(fake: FakeUpstream, fault: Fault) -> None:
     fake.fault(".zip", faults.truncated(1000), times=1)
     fake.fault(".zip", faults.only_if(lambda request: "range" not in request.headers, fault))
     assert await download(fake) == ZIP

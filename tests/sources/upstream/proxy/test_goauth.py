@@ -30,8 +30,9 @@ from p2pmods.sources.upstream.proxy.goauth import (
     parse_goauth,
 )
 from p2pmods.sources.upstream.sink import BytesSink
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.testing.upstream_exchange import UpstreamExchange, send
+from simulations import upstream_faults as faults
 from tests.sources.upstream.world import MOD, QUICK, WIDGET, ZIP, accept_any, upstream
 
 if TYPE_CHECKING:
@@ -64,9 +65,9 @@ class Login:
     def __init__(self, expected: str) -> None:
         self.expected = expected
 
-    async def __call__(self, exchange: faults.UpstreamExchange) -> None:
+    async def __call__(self, exchange: UpstreamExchange) -> None:
         if exchange.request.headers.get("authorization") == self.expected:
-            await faults.send(exchange)
+            await send(exchange)
         else:
             await faults.status(401)(exchange)
 

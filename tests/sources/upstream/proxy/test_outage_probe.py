@@ -11,13 +11,14 @@ from p2pmods.sources.upstream.errors import Unreachable
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import PROBE_DURATION, HostReachability
 from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 
 if TYPE_CHECKING:
     from trio.testing import MockClock
 
     from p2pmods.sources.upstream.proxy.client import ProxyClient
+    from p2pmods.testing.upstream_exchange import Fault
 
 HOST = "proxy.example.com:443"
 LIMITS = UpstreamLimits()
@@ -118,7 +119,7 @@ async def test_successful_probe_ends_the_outage_and_names_no_module(client: Prox
 
 
 @pytest.mark.parametrize("fault", [faults.status(500), faults.status(403), faults.body(b"")])
-async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: faults.Fault) -> None:
+async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: Fault) -> None:
     server, authority = await fail_to_reach(client)
     server.fault("", fault)
     async with server.running():
@@ -127,9 +128,7 @@ async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: fau
 
 
 @pytest.mark.parametrize("fault", [faults.login_page(), faults.hang()])
-async def test_login_page_or_timeout_does_not_end_the_outage(
-    impatient_client: ProxyClient, fault: faults.Fault
-) -> None:
+async def test_login_page_or_timeout_does_not_end_the_outage(impatient_client: ProxyClient, fault: Fault) -> None:
     server, authority = await fail_to_reach(impatient_client)
     server.fault("", fault)
     async with server.running():

@@ -34,13 +34,14 @@ from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.env import go_environment, read_git_http_config
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard, NeedsNewerGo, classify_error
 from p2pmods.store.trust.evidence import SourceKind
-from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
 from simulations.virtual.git_repos import GitHost, git
 from tests.polling import wait_until
 from tests.scripts import require_git
+from tests.sources.upstream.vcs.clients import V1, WIDGET, fetch, resolve_nothing
 from tests.sources.upstream.world import QUICK, accept_any, upstream
 
 if TYPE_CHECKING:
@@ -49,15 +50,7 @@ if TYPE_CHECKING:
     from trio.testing import MockClock
 
 
-WIDGET = "github.com/acme/widget"
-V1 = ModuleVersion(WIDGET, "v1.0.0")
-
-
 posix = pytest.mark.posix("a script with a #! line")
-
-
-async def resolve_nothing(host: str) -> list[str]:
-    return []
 
 
 @pytest.fixture
@@ -107,12 +100,6 @@ def make_vcs(
         settings=lambda _environ: settings or {},
         node_url=lambda: node,
     )
-
-
-async def fetch(vcs: VersionControl, kind: FileKind, module: ModuleVersion = V1) -> bytes:
-    sink = BytesSink()
-    await vcs.fetch_file(FileKey(module, kind), sink)
-    return sink.getvalue()
 
 
 @pytest.mark.slow

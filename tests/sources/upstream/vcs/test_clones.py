@@ -6,70 +6,41 @@ import json
 import os
 import shutil
 from contextlib import suppress
-from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import psutil
 import pytest
 import trio
 
 from p2pmods.base.concurrency.subprocesses import run_bounded
-from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
-from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
-from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.sources.upstream.vcs import clones
 from p2pmods.sources.upstream.vcs.checkouts import EXCESS_IDLE_TIMEOUT, Checkouts
-from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.env import read_go_settings
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 from p2pmods.store.datadir.fs import remove_tree
 from simulations.virtual.git_repos import git
 from tests.polling import wait_until
 from tests.seeds import seeds
+from tests.sources.upstream.vcs.clients import command, fetch, make_vcs, posix, with_git
 from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost, go
-from tests.sources.upstream.vcs.test_client import fetch, resolve_nothing
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
+    from pathlib import Path
 
     from trio.testing import MockClock
 
+    from p2pmods.sources.upstream.vcs.client import VersionControl
     from tests.world import World
 
 V1 = ModuleVersion(LIB, "v1.0.0")
-posix = pytest.mark.posix("shell scripts")
-
-
-def with_git(test: Callable[..., Any]) -> Callable[..., Any]:
-    return pytest.mark.slow(pytest.mark.go(posix(test)))
 
 
 @pytest.fixture
 def host(tmp_path: Path) -> MeteredHost:
     return MeteredHost(tmp_path / "host")
-
-
-def make_vcs(host: MeteredHost, token: str = "", idle_timeout: float = 0, **options: Any) -> VersionControl:
-    return VersionControl(
-        Path("go"),
-        host.root.parent / "checkouts",
-        reachability=HostReachability(),
-        limits=VcsLimits(checkout_idle_timeout=idle_timeout),
-        hosts=InternalHostGuard(environ={}, resolve=resolve_nothing),
-        extra_env={**host.extra_env, "TOKEN": token},
-        vcs_credentials=bool(token),
-        clones=host.root.parent / "clones",
-        **options,
-    )
-
-
-def command(environ: dict[str, str], *, is_one_command: bool = True) -> AbstractContextManager[None]:
-    return client_waits(client_env=ClientEnvironment(environ, Patterns("*"), is_one_command=is_one_command))
 
 
 async def resolve(vcs: VersionControl, query: str) -> str:

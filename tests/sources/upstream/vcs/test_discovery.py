@@ -11,9 +11,8 @@ import trio
 from p2pmods.base.concurrency.subprocesses import Completed
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.sources.upstream.vcs.discovery import find_tag, run_with_tag
+from tests.sources.upstream.vcs.clients import command, fetch, make_vcs, with_git
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
-from tests.sources.upstream.vcs.test_client import fetch
-from tests.sources.upstream.vcs.test_clones import command, make_vcs, with_git
 
 if TYPE_CHECKING:
     from pathlib import Path
