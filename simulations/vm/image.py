@@ -97,6 +97,7 @@ class Image:
                 f"{wheel}[bucket]",
                 "hatchling",
                 "pip",
+                "pytest",
             )
             (wheels / wheel.name).unlink()
 

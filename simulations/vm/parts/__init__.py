@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from simulations.vm.office import Office
 
 PARTS: Final[dict[str, Callable[[Office], None]]] = {
+    "smoke": service.smoke,
     "users": service.users,
     "service": service.service,
+    "repair": service.repair,
     "logout": service.logout,
     "newgrp": clients.newgrp,
     "sandbox": clients.sandbox,

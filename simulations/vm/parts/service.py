@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from simulations.vm.office import PRIVATE_MODULE, TEAMMATE
 from simulations.vm.report import expect
@@ -11,6 +11,8 @@ from simulations.vm.report import expect
 if TYPE_CHECKING:
     from simulations.vm.guest import Account
     from simulations.vm.office import Office
+
+_VENV: Final = "/opt/pipx/venvs/p2pmods"  # The installation that the users share.
 
 
 def users(office: Office) -> None:
@@ -114,6 +116,32 @@ def uninstall(office: Office) -> None:
         office.guest.root.run("loginctl enable-linger bob")
         bob.run("p2pmods uninstall --yes")
         expect(_is_lingering(office, bob), "bob is no longer lingering")
+
+
+def smoke(office: Office) -> None:
+    """A user without an installation runs the smoke test."""
+    cy = office.guest.account("cy")
+    with office.report.check("the smoke test passes with systemd"):
+        cy.run("mkdir smoke && ln -s /srv/new/checkout/tests smoke")
+        cy.run(f"cd smoke && PYTHONPATH=/srv/pytest {_VENV}/bin/python -m tests.smoke --require-service")
+    office.guest.log_out(cy)
+
+
+def repair(office: Office) -> None:
+    """A script replaces a member's GOPROXY, and p2pmods is reinstalled under the running node."""
+    check = office.report.check
+    ada = office.member("ada")
+    office.download(ada)
+    with check("the node withdraws GONOPROXY, and `on` repairs the setup"):
+        ada.run(f"go env -w GOPROXY={office.upstream.url}")
+        ada.wait_until('test "$(go env GONOPROXY)" = "$(go env GOPRIVATE)"')
+        ada.run("p2pmods on", prints="repaired")
+        ada.run("go env GONOPROXY", prints="p2pmods")
+    with check("the node restarts itself after its files have changed"):
+        pid = ada.run("node_field pid").strip()
+        office.guest.root.run(f"touch {_VENV}/lib/*/site-packages/p2pmods/__init__.py")
+        ada.wait_until(f'pid=$(node_field pid) && test -n "$pid" && test "$pid" != {pid}')
+        office.download(ada)
 
 
 def upgrade(office: Office) -> None:
