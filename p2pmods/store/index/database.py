@@ -468,7 +468,7 @@ class Database:
             connection.execute("PRAGMA cell_size_check = ON")
             connection.execute("PRAGMA cache_size = -256")  # KiB; the operating system caches the file too
             connection.execute(f"PRAGMA busy_timeout = {_BUSY_TIMEOUT * 1000:.0f}")
-        except sqlite3.Error:
+        except BaseException:  # A damaged schema can also cause a UnicodeDecodeError.
             connection.close()
             raise
         return connection

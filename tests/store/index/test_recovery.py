@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from p2pmods.config.policy.marks import VersionRefused
@@ -224,6 +224,7 @@ def copy(source: Path, target: Path) -> None:
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(flips=FLIPS)
+@example(flips=[(0.026668201155644947, 128)])  # invalid UTF-8 in the schema
 def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[float, int]]) -> None:
     import trio
 
