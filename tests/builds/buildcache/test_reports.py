@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import tempfile
 from functools import partial
 
 import pytest
@@ -37,7 +38,10 @@ async def test_a_build_is_listed_once_with_its_packages_even_if_it_never_connect
         process = await nursery.start(partial(trio.run_process, [GO, "build", "./..."], cwd=bob.project, env=bob.env))
         process.send_signal(signal.SIGSTOP)
         try:
-            await wait_for_go(has_all_packages)
+            # The node may have examined the process before it became `go`. A work directory makes it look again, and
+            # the stopped command cannot create its own.
+            with tempfile.TemporaryDirectory(prefix="go-build"):
+                await wait_for_go(has_all_packages)
             assert not await has_ended()
         finally:
             process.send_signal(signal.SIGCONT)
