@@ -30,9 +30,9 @@ _NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
 _READ_INTERVAL: Final = 0.01  # seconds
-# Seconds between checks without inotify. A build with warm caches has its work directory for about 0.1 s.
+# Seconds between checks without inotify. A build with warm caches has its work directory for 0.03 to 0.1 s.
 _IDLE_INTERVAL: Final = 0.1
-_ACTIVE_INTERVAL: Final = 0.02
+_ACTIVE_INTERVAL: Final = 0.01
 _ACTIVE_DURATION: Final = 60.0  # seconds after a build in which another one is likely
 _REST_FACTOR: Final = 100  # Listing a large directory that keeps changing may take only 1% of the time.
 _POLLS_BEFORE_INOTIFY: Final = 30
@@ -57,11 +57,12 @@ class PollingWatcher:
         self._active_until = 0.0
         self._rest = 0.0
         self._polled_at = time.time_ns()
-        self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
+        # The modification time, the work directories and the number of all entries of each directory.
+        self._watched: BoundedDict[Path, tuple[int, set[str], int]] = BoundedDict(MAX_WATCHED)
 
     def watch(self, directory: Path) -> None:
         """Watch a temporary directory. Beyond MAX_WATCHED, drop the one that was passed here least recently."""
-        self._watched[directory] = self._watched.get(directory, (0, set()))
+        self._watched[directory] = self._watched.get(directory, (0, set(), 0))
 
     async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
         """Return the work directories created since the last call, or an empty list after about `timeout` seconds.
@@ -78,7 +79,7 @@ class PollingWatcher:
                 return NewWorkDirs(created, after)
 
     async def _wait_for_change(self) -> None:
-        stamps = [(str(directory), modified) for directory, (modified, _) in self._watched.items()]
+        stamps = [(str(directory), modified) for directory, (modified, *_) in self._watched.items()]
         is_over = threading.Event()
 
         def check_repeatedly() -> None:
@@ -98,15 +99,17 @@ class PollingWatcher:
 
     def _poll(self) -> list[Path]:
         created, started = [], time.thread_time()
-        for directory, (last_modified, known) in list(self._watched.items()):
+        for directory, (last_modified, known, last_count) in list(self._watched.items()):
             if (modified := _modified_at(str(directory))) == last_modified:
                 continue
-            names = known
+            entries = list(known)
             with suppress(OSError):
-                names = {name for name in os.listdir(directory) if name.startswith(_PREFIX)}  # noqa: PTH208
+                entries = os.listdir(directory)  # noqa: PTH208
+            names = {name for name in entries if name.startswith(_PREFIX)}
             created += [directory / name for name in names - known]
-            self._watched[directory] = modified, names
-            if last_modified and names - known:  # The first listing finds only leftovers.
+            self._watched[directory] = modified, names, len(entries)
+            may_have_missed = len(entries) == last_count  # Something has come and gone between two checks.
+            if last_modified and (names - known or may_have_missed):  # The first listing finds only leftovers.
                 self._active_until = time.monotonic() + _ACTIVE_DURATION
         self._rest = (time.thread_time() - started) * _REST_FACTOR
         return created
