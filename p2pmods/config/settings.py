@@ -446,8 +446,7 @@ class Config:
             "team after `team create` or `join`, otherwise own",
         ),
         unset="`auto`: `team` in the teams that were set up with `team create`, `init TEAM` or `join`, otherwise "
-        "`own`; `off` if "
-        "the environment variable `CI` is set",
+        "`own`; `off` if the environment variable `CI` is set",
         meaning="With `own`, the node [keeps the modules that this machine's projects need](../offline.md#projects). "
         "With `team`, it also announces those modules to its teams and keeps copies for teammates. With `off`, it "
         "downloads only what a command requests.",

@@ -235,3 +235,9 @@ def test_a_checksum_record_does_not_reveal_a_path_that_a_command_named_or_looked
     privacy.remember([lists_from_go_env(settings)])
     privacy.record_public(PATH)
     assert not privacy.may_tell_peers(PATH)
+
+
+def test_an_extended_gonoproxy_still_keeps_private_paths_from_proxies():
+    lists = lists_from_go_env({"GOPRIVATE": "mine.example", "GONOPROXY": "p2pmods,extra.example"})
+    paths = ("mine.example/a", "extra.example/a", "public.example/a")
+    assert [lists.no_proxy.matches(path) for path in paths] == [True, True, False]

@@ -66,7 +66,7 @@ class FetchPurpose(IntEnum):
     """Why the node does a piece of work. Each purpose allows less than the one before it."""
 
     COMMAND = 0  # A trusted client has asked for it.
-    UNSOLICITED = 1  # It is a guess or a stranger's choice, so it must not run version control.
+    UNSOLICITED = 1  # A prediction or an untrusted client chose the path, so it must not run version control.
     BACKGROUND = 2  # Nobody is at the terminal, so it must not run a command for credentials either.
 
     @property

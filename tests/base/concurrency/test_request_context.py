@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.base.concurrency.request_context import RequestContext, current_context, fail_fast
+from p2pmods.base.concurrency.request_context import (
+    FetchPurpose,
+    RequestContext,
+    current_context,
+    fail_fast,
+    working_for,
+)
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight, Singleflight
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.waiting_clients import client_waits, has_waiting_client
@@ -70,3 +76,8 @@ async def test_shared_work_inherits_the_context_and_blocks_restore_it() -> None:
             seen = await ModuleSingleflight[tuple[object, ...]](tasks, ()).get(PRIVATE, "key", work)
     assert seen == (True, True, 2, ANN, True)
     assert current_context() == RequestContext()
+
+
+def test_nested_work_never_gains_rights():
+    with working_for(FetchPurpose.BACKGROUND), working_for(FetchPurpose.COMMAND):
+        assert current_context().purpose is FetchPurpose.BACKGROUND

@@ -257,7 +257,7 @@ def run() -> int:
 @data_option
 def stop(data: Path | None) -> None:
     """Waits for downloads in progress to finish. A service starts the node again at your next login and, after
-    the usual setup on Linux, at the next request from `go`. To keep it stopped, use `p2pmods off`.
+    `team create` or `join` with systemd, at the next request from `go`. To keep it stopped, use `p2pmods off`.
 
     Examples:
       p2pmods stop
@@ -335,9 +335,8 @@ def restart(data: Path | None) -> None:
     if old is not None and is_used:
         echo(_WAS_IN_USE)
     if (version := other_running_version(directory)) is not None:
-        advice = "upgrade that installation" + f", or switch to this one with `{suggest('team setup')}`" * bool(
-            settings
-        )
+        switch = f", or switch to this one with `{suggest('team setup')}`" if settings else ""
+        advice = f"upgrade that installation{switch}"
         warn(f"{describe_mismatch(version)}, because its service runs another installation\nhint: {advice}")
     _follow_with_goproxy(directory, node)
 

@@ -35,12 +35,13 @@ from p2pmods.cli.commands.teams.team_plan import (
     exposure_lines,
     is_set_up_or_in_team,
     new_recovery_code,
+    require_valid_ticket,
 )
 from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.apply import Outcome, apply
 from p2pmods.cli.installer.go.goprivate import private_route_warning
 from p2pmods.cli.installer.rollback import Rollback
-from p2pmods.cli.installer.service import lingering
+from p2pmods.cli.installer.service import lifecycle, lingering
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.installer.service.environment import variable_problems
 from p2pmods.cli.installer.service.managers import background_advice
@@ -56,14 +57,7 @@ from p2pmods.cli.options import (
     yes_option,
 )
 from p2pmods.cli.report.mesh import teammates_text
-from p2pmods.cli.terminal.output import (
-    confirm,
-    echo,
-    print_messages,
-    print_rows,
-    require_yes,
-    warn,
-)
+from p2pmods.cli.terminal.output import confirm, echo, print_messages, print_rows, require_yes, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
@@ -197,7 +191,8 @@ def _carry_out(plan: Plan, success: str) -> None:
         done = outcome.done
         plan = replace(plan, service=done.service or plan.service, go=done.go or plan.go)
         node = outcome.node
-        assert node is not None
+        if node is None or not lifecycle.is_on_configured_port(node, done.machine.config):
+            raise UserError("the node is not on its configured port", hint=f"run `{suggest('stop')}`, then try again")
         swarms = node.get("swarms")["swarms"]
         settings = plan.service.settings
         problems = [*variable_problems(plan.service.config, settings.environ), plan.go.restart_request()]
@@ -354,15 +349,22 @@ def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> P
     report = wait_for_teammates(data, name, 0 if request.invite is None else JOIN_TIMEOUT)
     if report is None or report["address"] is None:
         raise UserError(f"the node is not connected to team {name}{HINT}read the log with `{suggest('logs')}`")
-    if team.wanted.team_id and "membership" not in report:
+    if "membership" in report:
+        if request.invite is not None:
+            require_valid_ticket(name, report["membership"])
+    elif team.wanted.team_id:
         raise UserError(f"the running node is too old for team {name}", hint=restart_hint(data))
-    if request.invite is not None and (team.wanted.team_id or team.current is None):
+    elif team.current is None:
         require_valid_invite(report)
-    for entry in () if report["members"] or team.current or team.wanted.team_id else report.get("unreached", []):
+        _require_no_rejection(report)
+    return PrivateSwarm.from_json(saved)
+
+
+def _require_no_rejection(team: SwarmReport) -> None:
+    for entry in () if team["members"] else team.get("unreached", []):
         if entry.get("code") == Code.OTHER_SECRET:
             cause = f"the node at {printable(entry['address'])} rejected the invite"
-            raise invalid_invite(name, f"{cause}, probably because the team's secret was rotated")
-    return PrivateSwarm.from_json(saved)
+            raise invalid_invite(team["name"], f"{cause}, probably because the team's secret was rotated")
 
 
 def _found_team(node: RunningNode, plan: Plan) -> IssuedInvite | None:

@@ -126,9 +126,8 @@ def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
         if is_locked(directory):
             text = f"running on {_printable_path(directory)}"
-            yield _Part(
-                "Node", text, partial(lifecycle.stop_for_good, directory), "terminate its process", "stop the node"
-            )
+            stop = partial(lifecycle.stop_for_good, directory)
+            yield _Part("Node", text, stop, "terminate its process", "stop the node")
 
 
 def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:

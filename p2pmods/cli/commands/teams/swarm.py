@@ -392,10 +392,10 @@ def wait_for_teammates(directory: Path, name: str, timeout: float) -> SwarmRepor
 def require_valid_invite(team: SwarmReport) -> None:
     """Raise UserError if the teammates have shown that the invite is no longer valid."""
     name = team["name"]
+    if team.get("is_secret_stale"):  # Revoked machines may still be connected.
+        raise invalid_invite(name, "the invite has expired because the team's secret was rotated")
     if "membership" in team:
         require_valid_ticket(name, team["membership"])
-    elif team.get("is_secret_stale"):  # Revoked machines may still be connected.
-        raise invalid_invite(name, "the invite has expired because the team's secret was rotated")
 
 
 def invalid_invite(name: str, cause: str) -> UserError:

@@ -68,9 +68,7 @@ def hides_go_environment(environ: Mapping[str, str]) -> bool:
     system: str = sys.platform
     if system != "darwin":
         return False
-    from p2pmods.cli.installer.go.environment_probe import (
-        can_read_go_environment,
-    )  # Imported late, because it is slow to load.
+    from p2pmods.cli.installer.go.environment_probe import can_read_go_environment  # This is slow to load.
 
     return not can_read_go_environment(environ)
 

@@ -204,3 +204,11 @@ async def test_join_is_not_ready_before_a_teammate_has_confirmed_the_invite(ann:
         True,
         True,
     )
+
+
+async def test_setup_is_undone_if_the_node_is_on_another_port(ann: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    own = read_env_file(ann.goenv)
+    monkeypatch.setattr("p2pmods.cli.installer.service.lifecycle.is_on_configured_port", lambda *_: False)
+    done = await ann.run(*TEAM, "--yes")
+    assert (done.status, "not on its configured port" in done.err) == (1, True)
+    assert read_env_file(ann.goenv) == own
