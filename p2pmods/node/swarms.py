@@ -360,6 +360,7 @@ class Swarms:
             await self._apply(memberships.without_team(name))
             if team not in self._wanted():
                 await self.rotation.forget(name)
+                await self._rebuild_namesake(name)
                 await trio.to_thread.run_sync(self._delete_files, team)
             return True
 
@@ -550,9 +551,7 @@ class Swarms:
             else:
                 is_current = swarm in self._successors and self.team(swarm.name) is not None
             if not is_current:
-                await runner.stop()
-                self._runners.remove(runner)
-                self.on_change.notify()
+                await self._remove_runner(runner)
         for swarm in wanted:
             if (parts := self._parts()) is None or self.find_mesh(swarm) is not None:
                 continue
@@ -563,6 +562,18 @@ class Swarms:
                 failure = error if swarm == required else failure
         if failure is not None:
             raise failure
+
+    async def _rebuild_namesake(self, name: str) -> None:
+        """Rebuild the mesh of the setting's team, which had no document or roster while another team had its name."""
+        with trio.CancelScope(shield=True):
+            for runner in [runner for runner in self._runners if runner.setting.name == name]:
+                await self._remove_runner(runner)
+            await self._update_meshes()
+
+    async def _remove_runner(self, runner: SwarmRunner) -> None:
+        await runner.stop()
+        self._runners.remove(runner)
+        self.on_change.notify()
 
     def _add_runner(self, swarm: SwarmSetting, parts: MeshParts) -> SwarmRunner:
         """Create the mesh of `swarm`, which the caller must run. Raises UserError."""

@@ -1,4 +1,4 @@
-"""Tests that a removal from one team changes nothing in another team of the same machines."""
+"""Tests that a change to one team does no harm to another team of the same machines."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.store.trust.manifest import Signers
 from tests.mesh import private_swarms
-from tests.mesh.team.administration import create, join, remove, start, wait_whole
+from tests.mesh.team.administration import create, join, remove, start, wait_state, wait_whole
+from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
 
 pytestmark = pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")
@@ -60,3 +61,19 @@ def test_removal_applies_to_the_paths_of_its_team_and_to_those_of_no_team(path, 
     removed = {first.team_id: frozenset({"ann"}), second.team_id: frozenset({"bob"})}
     signers = Signers(removed=SharedPaths(swarms=(first, second, LAB), removed=removed).removed_signers)
     assert signers.trusted({"ann", "bob"}, path) == trusted
+
+
+@pytest.mark.slow
+async def test_team_in_the_setting_opens_once_the_node_has_left_another_of_the_same_name(cluster):
+    ann, text = await create(cluster)
+    bob = await start(cluster, "bob")
+    await bob.control("POST", "swarms", PrivateSwarm("office", new_secret(), team_id=b"\xdd" * 32).to_json())
+    await cluster.stop(bob)
+    bob = await start(cluster, "bob", swarm=text)
+    assert not bob.node.mesh.policy.access.is_welcome(ann.node_id)
+
+    await bob.control("DELETE", "swarms/office")
+    await wait_state(bob, "member")
+    await wait_until(lambda: team_mesh(ann).links.is_linked(bob.node_id))
+    eve = await start(cluster, "eve")
+    assert not bob.node.mesh.policy.access.is_welcome(eve.node_id)
