@@ -145,6 +145,7 @@ class _DirectoryState:
             build_status=partial(self._status, config),
             upstream=lambda: None if config is None else self._open_upstream(config),
             writes_to_bucket=config is not None and config.writes_to_bucket,
+            bucket_url=None if config is None else config.bucket,
         )
 
     @cached_property

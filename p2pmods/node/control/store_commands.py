@@ -39,7 +39,7 @@ class StoreCommands:
 
     `privacy` is None if the settings cannot be read. Counts that depend on Go's module cache
     are unknown until `is_scanned()` is true. `build_status` assembles the status report around `store_status`.
-    `upstream` returns None if the settings cannot be read. Only a running node passes the last three arguments;
+    `upstream` returns None if the settings cannot be read. Only a running node passes the last two arguments;
     `PublicPaths` explains `is_withheld`.
     """
 

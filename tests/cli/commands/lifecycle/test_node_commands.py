@@ -206,7 +206,10 @@ async def test_status_why_verify_and_rm_work_without_a_running_node(sandbox: San
     damaged = await sandbox.p2pmods("verify", "--all")
     assert damaged.status == 1
     assert f"{GREET}.zip  corrupt" in damaged.out
-    assert (await sandbox.p2pmods("rm", str(GREET))).status == 0
+    bucket = (sandbox.home / "bucket").as_uri()
+    removed = await sandbox.p2pmods("rm", str(GREET), P2PMODS_BUCKET=bucket)
+    assert removed.status == 0
+    assert f"The bucket {bucket} is unchanged" in removed.out
     assert json.loads((await sandbox.p2pmods("status", "--json")).out)["held"]["files"] == 0
 
 
