@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
+class PeerRights:
     """The rights of the nodes that have a swarm's secret. `LinkRules` describes `is_welcome` and `trial`.
 
     In a team with an administrator, a CI job is welcome, but is no member, and its signatures do not count.
@@ -33,7 +33,9 @@ class Access:
 
 
 # The access to a swarm that has no administrator.
-OPEN_ACCESS: Final = Access(is_welcome=lambda _: True, is_member=lambda _: True, may_sign=lambda _: True, trial=None)
+OPEN_ACCESS: Final = PeerRights(
+    is_welcome=lambda _: True, is_member=lambda _: True, may_sign=lambda _: True, trial=None
+)
 
 
 class SharingPolicy:
@@ -53,7 +55,7 @@ class SharingPolicy:
         self,
         database: str,
         privacy: Privacy,
-        access: Access,
+        access: PeerRights,
         *,
         is_public: bool,
         is_team_module: Callable[[str], bool] = lambda _: False,

@@ -14,7 +14,7 @@ import trio
 
 from p2pmods.config.team_document import read_document
 from p2pmods.mesh.links.pool import Links, Trial
-from p2pmods.mesh.sharing_policy import OPEN_ACCESS, Access
+from p2pmods.mesh.sharing_policy import OPEN_ACCESS, PeerRights
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -75,7 +75,7 @@ class AdministeredTeams:
     def saved(self) -> list[SavedDocument]:
         return [document.saved for document in self.documents.values() if document.saved is not None]
 
-    def access(self, swarm: SwarmSetting) -> Access:
+    def access(self, swarm: SwarmSetting) -> PeerRights:
         """Return the rights of the nodes in `swarm`, which follow its document if it has an administrator."""
         if not swarm.team_id or (secret := swarm.secret) is None:
             return OPEN_ACCESS
@@ -89,7 +89,7 @@ class AdministeredTeams:
             if self.documents.get(swarm.name) is document:  # The node may have left the team.
                 await self.syncs[swarm.name].run_trial(links, node)
 
-        return Access(
+        return PeerRights(
             is_welcome=lambda node: document.current.may_link(node, secret, document.jobs.get(node)),
             is_member=lambda node: node in document.current.members,
             may_sign=lambda node: document.current.may_sign(node),
