@@ -13,7 +13,6 @@ from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.fetch.limits import SearchLimits
-from p2pmods.store.trust.manifest import ANY_SIGNER
 from tests.builds.projects.samples import add_project, project_files, write_files
 from tests.builds.replication.releases import publish_tool
 from tests.builds.replication.replicas import start, wait_offered
@@ -133,8 +132,14 @@ async def test_lookups_see_copies_and_pin_nothing(world, cluster):
     assert not store.manifests.has(NEWER_LIB)
     assert not store.pinned.modules()
 
-    store._core.signers = lambda: replace(ANY_SIGNER, allowed=frozenset({bob.node_id}))
-    assert (await bob.get(f"/{token}/{LIB.path}/@v/list")).status_code == 503
+
+async def test_lookups_see_only_copies_from_trusted_signers(world, cluster):
+    ann, bob = await copy_lib(world, cluster)
+    await cluster.stop(ann)
+    for signer, status in (ann.node_id, 200), (bob.node_id, 503):
+        await cluster.stop(bob)
+        bob = await start(cluster, "bob", offline=True, signers=signer)
+        assert (await bob.get(f"/{await strict_token(bob)}/{LIB.path}/@v/list")).status_code == status
 
 
 async def test_package_is_found_while_a_build_moves_its_copy_into_the_store(world, cluster, monkeypatch):

@@ -62,6 +62,16 @@ async def test_handlers_do_not_inherit_the_context_of_the_request_that_dialed(tm
             assert await bob.ask(ann.node_id, Unhandled(), 30) == Echo("False False")
 
 
+async def test_link_through_a_tunnel_does_not_replace_one_on_the_lan(tmp_path: Path) -> None:
+    answers = iter([False, True, False])  # for the first link, the second, and the first again
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(is_tunnel=lambda _local_host: next(answers)), await pools.start()
+        await ask(ann, bob)
+        on_lan = ann.table.find(bob.node_id)
+        assert await ann.dial(endpoint_of(bob), deadline=soon()) == bob.node_id
+        assert ann.table.find(bob.node_id) is on_lan
+
+
 async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
     async with open_link_pools(tmp_path) as pools:
         ann, bob = await pools.start(), await pools.start()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import socket
 from contextlib import suppress
 from dataclasses import replace
@@ -270,21 +269,6 @@ async def test_reports_show_the_address_at_which_a_teammate_at_home_is_reached(c
     [swarm] = (await ann.status())["swarms"]
     assert swarm["address"] == str(mesh.local_addresses.tunnels[0])
     assert [entry["address"] for entry in swarm["unreached"]] == ["192.168.3.9:1"]
-
-
-async def test_link_through_a_tunnel_does_not_replace_one_on_the_lan(cluster):
-    ann, bob = await start_linked(cluster, "ann", "bob")
-    links = ann.node.mesh.links
-    before = []
-
-    def is_tunnel(_local_host):
-        """Say that the new link uses the tunnel, and that the existing one does not."""
-        before.append(links.table.find(bob.node_id))
-        return len(before) == 1
-
-    links.rules = replace(links.rules, is_tunnel=is_tunnel)
-    assert await links.dial(parse_address(bob.peer), deadline=math.inf) == bob.node_id
-    assert links.table.find(bob.node_id) is before[0]
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
