@@ -117,6 +117,13 @@ async def test_private_paths_stay_private_after_a_script_has_extended_gonoproxy(
     assert await ann.go_env("GONOPROXY") == f"{await ann.go_env('GOPRIVATE')},extra.example"
 
 
+async def test_doctor_advises_adding_goprivate_to_an_extended_gonoproxy(ann: Machine) -> None:
+    await ann.go_env("-w", "GOPRIVATE=mine.example", "GONOPROXY=p2pmods,extra.example")
+    found = await ann.run("doctor")
+    assert "send private module paths" in found.out
+    assert "go env -w GONOPROXY=mine.example,extra.example" in found.out
+
+
 async def test_an_extended_gonoproxy_keeps_an_exported_goprivate(ann: Machine) -> None:
     await ann.set_up(*TEAM)
     await ann.go_env("-w", "GONOPROXY=p2pmods,extra.example")

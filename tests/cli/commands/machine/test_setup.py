@@ -348,6 +348,14 @@ def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Pa
     assert read_env_file(env_file) == expected
 
 
+@pytest.mark.posix("a POSIX shell")
+def test_the_printed_undo_command_adds_goprivate_to_an_extended_gonoproxy(env_file: Path) -> None:
+    env_file.write_text("GOPRIVATE=mine.example\nGONOPROXY=p2pmods,extra.example\n")
+    printed = p2pmods_in_process("setup", "--strict").out
+    subprocess.run(printed.partition("without p2pmods:")[2].splitlines()[0], shell=True, check=True)
+    assert read_env_file(env_file) == {"GOPRIVATE": "mine.example", "GONOPROXY": "mine.example,extra.example"}
+
+
 def test_print_shows_the_complete_undo_of_a_strict_setup(env_file: Path) -> None:
     assert "go env -u GOPROXY GONOPROXY\n" in p2pmods_in_process("setup", "--strict", "--print").out
     env_file.write_text(f"GOPROXY={CORPORATE_PROXY}\n")

@@ -14,10 +14,13 @@ from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.main import run
 from p2pmods.config.joined_swarms import parse_invite
+from p2pmods.mesh.team.rotation import Rotation
 from simulations import upstream_faults as faults
 from tests.cli.reports import is_one_error
 from tests.cli.sandbox import GREET, Sandbox, User
+from tests.mesh.team.administration import create
 from tests.polling import wait_until
+from tests.world import World, open_cluster
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -341,3 +344,16 @@ async def test_leaving_and_joining_the_public_swarm_is_saved(ann: Person) -> Non
     for command, expected in (("leave", []), ("join", ["public"])):
         result = await ann.run("swarm", command, "public", P2PMODS_SWARM="public", P2PMODS_SUMDB="sum.golang.org")
         assert (result.status, await names()) == (0, expected), result
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_contact_wait")
+async def test_join_rejects_a_stale_secret_in_a_team_with_an_administrator(
+    world: World, bob: Person, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_cluster(world) as cluster:
+        _, invite = await create(cluster)
+    monkeypatch.setattr(Rotation, "report", lambda *_: {"offline": [], "is_secret_stale": True})
+    refused = await bob.run("swarm", "join", invite)
+    assert (refused.status, "the team's secret was rotated" in refused.err) == (1, True)
+    assert [swarm["name"] for swarm in await bob.swarms()] == ["bob"]
