@@ -17,17 +17,17 @@ from p2pmods.cli.client.control_api import NodeRefused, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.terminal.output import with_retry_hint
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from p2pmods.base.reports.sessions import ProgressReport, SessionReport
+    from p2pmods.base.reports.sessions import ProgressReport, ServedReport, SessionReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gocmd.project import Project
     from p2pmods.go.gomod.h1 import GoSum
-    from p2pmods.go.gomod.module import FileKey
 
 FILES_PER_REQUEST: Final = 5_000  # Files in one fetch request. The node accepts up to 100,000.
 
@@ -89,6 +89,15 @@ class ProxySession:
             if status in (200, 206)
             else parse_error_text(body.decode("utf-8", "replace")) or f"HTTP status {status}"
         )
+
+    def served(self) -> tuple[dict[FileKey, int], set[str]]:
+        """Return the size of each file that the session has served, and the private module paths among them."""
+        served: ServedReport = self.node.get(f"served/{self.token}")
+        sizes = {
+            FileKey(ModuleVersion(path, version), FileKind(kind)): length
+            for path, version, kind, length in served["files"]
+        }
+        return sizes, set(served["private"])
 
     def progress(self) -> ProgressReport:
         """Return what the command is waiting for and what it has received so far."""

@@ -30,7 +30,7 @@ from p2pmods.store.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from p2pmods.base.reports.sessions import FailedDownload, ServedReport, SessionReport
+    from p2pmods.base.reports.sessions import FailedDownload, SessionReport
     from p2pmods.cli.client.sessions import ProxySession
 
 _LOCAL_SOURCES: Final = (SourceKind.STORE, SourceKind.MODULE_CACHE)
@@ -89,18 +89,13 @@ class Prefetcher:
         sources = [counts for name, counts in _report(self._session)["sources"].items() if name not in _LOCAL_SOURCES]
         return sum(counts["files"] for counts in sources), sum(counts["bytes"] for counts in sources)
 
-    def served(self) -> list[FileKey]:
-        """Return all files that the node has served in the session, including those that `go` requested."""
-        served: ServedReport = self._session.node.get(f"served/{self._session.token}")
-        return [FileKey(ModuleVersion(path, version), FileKind(kind)) for path, version, kind, _ in served["files"]]
-
     def download_upgrades(self) -> None:
         """Add the zips that a project may need once it combines several targets.
 
         One target may import a module of which another only requires a higher version. `go list -m all` has requested
         the `.info` of every such version.
         """
-        served = self.served()
+        served, _ = self._session.served()
         imported = {key.module for key in served if key.kind is FileKind.ZIP and not is_toolchain(key.module.path)}
         versions: dict[str, list[str]] = {}
         for module in imported:
@@ -114,7 +109,7 @@ class Prefetcher:
 
     def download_go_mods(self) -> None:
         """Add the go.mod of each version of which `go` requested only the `.info`, which cannot be verified."""
-        served = self.served()
+        served, _ = self._session.served()
         wanted = {FileKey(key.module, FileKind.MOD) for key in served if key.kind is FileKind.INFO}
         self._download_files(sorted(wanted.difference(served)))
 
@@ -133,7 +128,8 @@ class Prefetcher:
         """Download the toolchains of `plan`, and those that `go` has switched to, for the other platforms."""
         if not self._platforms:
             return {}
-        zips = (key.module for key in self.served() if key.kind is FileKind.ZIP)
+        served, _ = self._session.served()
+        zips = (key.module for key in served if key.kind is FileKind.ZIP)
         names = {toolchain_name(module) for module in zips if is_toolchain(module.path)} - self._toolchains
         local = installed_go(os.environ)
         for work, mods in plan.mods:  # Other machines do not have this one's GOTOOLCHAIN and PATH.

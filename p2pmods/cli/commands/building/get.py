@@ -218,7 +218,8 @@ def fetch_targets(
             if plan.named and len(targets) > 1 and (must_prove or not is_ci_job()):
                 prefetcher.download_upgrades()
             prefetcher.download_go_mods()
-        files = prefetcher.served()
+        served, _ = session.served()
+        files = list(served)
         if is_ci_job() and node.outlives_command and pins is not None and not (must_prove or platforms):
             files = [key for key in files if pins.request_h1(key) is None]
         unproven = _prove(node, files, is_offline=is_offline)

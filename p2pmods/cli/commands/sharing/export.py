@@ -44,7 +44,6 @@ from p2pmods.store.files.manifests import manifest_name, read_manifest
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from p2pmods.base.reports.sessions import ServedReport
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.go.sumdb.note import Verifier
     from p2pmods.go.sumdb.records import Record
@@ -136,7 +135,7 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
     verifier = None if sumdb is None else parse_verifier(sumdb.verifier_key)
     with fetch_targets(flags, targets, must_prove=True) as result, _open_session_files(result.session.url) as files:
         _fetch_infos(result.session)
-        sizes, private_paths = _served(result.session)
+        sizes, private_paths = result.session.served()
         modules = list(dict.fromkeys(key.module for key in sizes if key.kind is not FileKind.INFO))
         private = [module for module in modules if module.path in private_paths]
         tree.check_free_space((key.url_path, length) for key, length in sizes.items())
@@ -172,17 +171,9 @@ def _open_session_files(url: str) -> Iterator[SessionFiles]:
         yield SessionFiles(client, url)
 
 
-def _served(session: ProxySession) -> tuple[dict[FileKey, int], set[str]]:
-    """Return the size of each file that the session has served, and the private module paths among them."""
-    served: ServedReport = session.node.get(f"served/{session.token}")
-    sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
-             for path, version, kind, length in served["files"]}  # fmt: skip
-    return sizes, set(served["private"])
-
-
 def _fetch_infos(session: ProxySession) -> None:
     """Add the `.info` file of each served version to the session. `write_index` makes up for those that fail."""
-    sizes, _ = _served(session)
+    sizes, _ = session.served()
     infos = {FileKey(key.module, FileKind.INFO) for key in sizes if not is_toolchain(key.module.path)}
     if missing := sorted(infos - sizes.keys()):
         with waiting("downloading metadata"):

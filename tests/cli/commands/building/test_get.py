@@ -27,7 +27,7 @@ class FakeNode:
 
     def get(self, _path: str) -> Any:
         """Answer the requests for progress and for the files that were served."""
-        return {"files": [["example.com/a", "v1.0.0", "mod", 1]]}
+        return {"files": [["example.com/a", "v1.0.0", "mod", 1]], "private": []}
 
     def post(self, path: str, body: Any) -> Any:
         self.requests.append((path, body))
