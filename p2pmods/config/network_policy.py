@@ -24,9 +24,8 @@ DISK_CHECK_INTERVAL: Final = 0.5  # seconds; computing the store's size takes lo
 
 
 class Purpose(Enum):
-    """A reason to use the network."""
+    """A reason to use the network. Downloads for this machine's own commands are always allowed."""
 
-    OWN_COMMAND = auto()  # a download that a command on this machine has requested
     TEAMMATE_COMMAND = auto()  # sending a teammate metadata, or a zip for which its command has no other source
     UPLOAD = auto()  # any other upload to a peer
     FETCH_FOR_PEER = auto()  # downloading metadata as a peer's home
@@ -49,7 +48,6 @@ _ALLOW, _DENY, _OPT_IN = _Rule
 # fmt: off
 _RULES: Final = {
     #                           paused  metered  low battery  full disk
-    Purpose.OWN_COMMAND:       (_ALLOW, _ALLOW,  _ALLOW,      _ALLOW),
     Purpose.TEAMMATE_COMMAND:  (_DENY,  _OPT_IN, _ALLOW,      _ALLOW),
     Purpose.UPLOAD:            (_DENY,  _OPT_IN, _OPT_IN,     _ALLOW),
     Purpose.FETCH_FOR_PEER:    (_DENY,  _DENY,   _OPT_IN,     _ALLOW),

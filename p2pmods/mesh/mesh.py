@@ -136,7 +136,7 @@ class Mesh:
         )
         self.members, self.roles = membership.swim, membership.roles
         self.records = membership.records
-        self.bans, self._rendezvous = membership.bans, membership.rendezvous
+        self.bans = membership.bans
         self.holders = membership.holders
         self.teammates = membership.teammates
         self._surveys = membership.surveys
@@ -150,7 +150,6 @@ class Mesh:
         self.by_hash, self.receive_rate = transfer.by_hash, transfer.receive_rate
 
         self._coordinator = build_coordinator(inputs, self.links, membership, self.receive_rate)
-        self._cold_start = self._coordinator.claims.cold_start
         directory = build_directory(
             inputs,
             self.links,

@@ -20,7 +20,7 @@ def promised(*, has_limit, is_paused, is_metered, charge, is_full):
     if is_paused:
         allowed -= uploads
     if is_metered:  # It downloads only what is requested, and uploads only if `upload_limit` is set.
-        allowed &= {Purpose.OWN_COMMAND, *(uploads if has_limit else ())}
+        allowed &= uploads if has_limit else set()
     if charge in range(50) and not has_limit:
         allowed.discard(Purpose.UPLOAD)
     if Purpose.UPLOAD not in allowed:  # Background downloads stop together with uploads.

@@ -86,5 +86,6 @@ async def open_hostile_pair(world: World, directory: Path) -> AsyncIterator[Host
         ann = await cluster.start("ann")
         async with open_eve(directory / "eve", ann) as eve:
             pair = HostilePair(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))
-            pair.mesh._cold_start._quiet_since = -math.inf  # Ann need not wait half a second for more peers.
+            # Ann need not wait half a second for more peers.
+            pair.mesh._coordinator.claims.cold_start._quiet_since = -math.inf
             yield pair

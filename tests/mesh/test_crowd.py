@@ -66,7 +66,7 @@ def versions_with_other_home(client, kind):
     for number in range(1000):
         module = ModuleVersion(WIDGET.path, f"v1.{number}.0")
         key = mesh.swarm.object_key(module) if kind is FileKind.ZIP else mesh.lookups._mod_key(module)
-        if mesh._rendezvous.homes(key)[0] not in view(client).via_directors:
+        if mesh.directory._rendezvous.homes(key)[0] not in view(client).via_directors:
             yield module
 
 

@@ -40,11 +40,11 @@ def is_linked(pair: HostilePair) -> bool:
 async def test_starting_container_closes_no_links(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     await set_interfaces(pair, monkeypatch, LO)
     await pair.eve.links.dial(pair.mesh.local_addresses.best, deadline=trio.current_time() + 5)
-    record, settled = pair.mesh.records.record, pair.mesh._cold_start.warmed_up_at()
+    record, settled = pair.mesh.records.record, pair.mesh._coordinator.claims.cold_start.warmed_up_at()
     await set_interfaces(pair, monkeypatch, LO, DOCKER, VETH)
     assert is_linked(pair)
     assert pair.mesh.records.record is record
-    assert pair.mesh._cold_start.warmed_up_at() == settled
+    assert pair.mesh._coordinator.claims.cold_start.warmed_up_at() == settled
 
 
 async def test_only_links_of_changed_interfaces_close(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:

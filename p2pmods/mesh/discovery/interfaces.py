@@ -277,11 +277,8 @@ class LocalAddresses:
         return address is not None and (address.is_private or self.is_on_local_subnet(host))
 
 
-def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS) -> tuple[Interface, ...]:
-    """Return the interfaces that have an address. Raise OSError on failure.
-
-    If `only` is given, the mesh uses exactly the interfaces with those names, whatever their kind.
-    """
+def read_interfaces(*, sysfs: Path = _SYSFS) -> tuple[Interface, ...]:
+    """Return the interfaces that have an address. Raise OSError on failure."""
     found, windows = [], windows_adapters()
     for adapter in ifaddr.get_adapters():
         name, index = adapter.name, adapter.index or 0
@@ -293,9 +290,8 @@ def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS)
         kind = kind or kind_by_name(adapter.nice_name)
         if kind is InterfaceKind.LAN:
             kind = _FUNCTIONAL_TYPES.get(macos_functional_type(name) or 0, kind)
-        used = kind.is_lan if only is None else name in only or adapter.nice_name in only
         addresses = tuple(sorted(map(_ip_interface, adapter.ips), key=lambda ip: (ip.version, ip)))
-        found.append(Interface(name, index, kind, addresses, used))
+        found.append(Interface(name, index, kind, addresses, kind.is_lan))
     # Put the interfaces in use first, so that MAX_INTERFACES never cuts them off.
     found.sort(key=lambda interface: (not interface.is_used, interface.index, interface.name))
     return tuple(found[:MAX_INTERFACES])

@@ -113,14 +113,13 @@ def test_this_machine_has_a_loopback_interface() -> None:
     assert any(iface.kind is InterfaceKind.LOOPBACK and not iface.is_used for iface in read_interfaces())
 
 
-def test_user_can_choose_the_interfaces(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_tunnel_is_not_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     adapters = [
         ifaddr.Adapter("eth0", "eth0", [ifaddr.IP("10.0.0.1", 24, "eth0")], index=2),
         ifaddr.Adapter("tun0", "tun0", [ifaddr.IP(("fd00::1%4", 0, 4), 64, "tun0")], index=3),
     ]
     monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
     assert [iface.name for iface in read_interfaces(sysfs=tmp_path) if iface.is_used] == ["eth0"]
-    assert [iface.name for iface in read_interfaces(frozenset({"tun0"}), sysfs=tmp_path) if iface.is_used] == ["tun0"]
 
 
 @pytest.mark.slow
