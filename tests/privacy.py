@@ -11,7 +11,6 @@ class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 
     state = ()
-    has_broad_patterns = False
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)

@@ -19,7 +19,7 @@ stop its public downloads. A later GONOPROXY that leaves a path out lets it reac
 One command's patterns must not fail another. While the node serves a command whose patterns it knows, only those
 patterns and the node's own decide whether the request is forwarded, as `go` alone would send it. What the node does
 on its own initiative, namely asking peers and looking up checksums, still respects the other commands' patterns,
-except those such as `*`. Nor does GONOSUMDB=* hide a module that is already known to be public; see `record_public`.
+except those such as `*`. Nor does GONOSUMDB=* hide a module that is verified, or that a proxy has served as public.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
@@ -27,14 +27,16 @@ When in doubt, everything is private: if the saved lists are unreadable or too n
 from __future__ import annotations
 
 import threading
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 
 from p2pmods.base.concurrency.request_context import current_context, using_context
+from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.go_upstream import GoUpstream
 from p2pmods.config.pattern_normalization import EMPTY_VALUES
@@ -91,15 +93,21 @@ class Route(NamedTuple):
     problem: Problem | None = None
 
 
-class CommandRequest(NamedTuple):
-    """A request for the module `path` by a command whose environment has `lists`.
+class PrivacyDecision(NamedTuple):
+    """Whose patterns govern one request for the module `path`, and its prefixes, in addition to the node's own.
 
-    `sharing_key` says where the path may be sent for this command. It is None if that is the same as for any client.
+    `command_lists` take the place of other commands' lists, whereas `project_lists` only add restrictions. The node's
+    own patterns are read at each question, because `go env -w` must also affect a request that has started.
     """
 
-    path: str
-    lists: Sequence[PrivateLists]
-    sharing_key: object = None
+    path: str = ""
+    command_lists: Sequence[PrivateLists] | None = None
+    project_lists: Sequence[PrivateLists] = ()
+    sharing_key: object = None  # where the path may be sent, or None if that is the same as for any client
+    is_allowed: bool = True  # see `Privacy.for_project`
+
+
+_NO_PATTERNS: Final = PrivacyDecision()
 
 
 class _Reading(NamedTuple):
@@ -125,8 +133,13 @@ class Privacy:
         sessions: Callable[[], Iterable[PrivateLists]] = tuple,
         *,
         listen: Address | None = None,
+        is_verified: Callable[[str], bool] = lambda _path: False,
     ) -> None:
-        """`listen` is the address to which a running node is bound."""
+        """`listen` is the address to which a running node is bound.
+
+        `is_verified` returns whether the cache has a verified version of a path. It may raise StoreError.
+        """
+        self._is_verified = is_verified
         self._go = go
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
         self._explicit_keys = frozenset(KEYS[1:]).difference(
@@ -165,20 +178,29 @@ class Privacy:
         """
         if client_lists is None:
             return nullcontext()
-        request = CommandRequest(path, client_lists)
+        decision = PrivacyDecision(path, client_lists)
         if any(lists.hides(path) for lists in self._remembered):
-            with _handling(request):
-                answers = self._answers(path)
-            if answers != self._answers(path):
-                request = CommandRequest(path, client_lists, answers)
-        return _handling(request)
+            decision = decision._replace(sharing_key=self._changed_answers(decision))
+        return _applying(decision)
+
+    def for_project(self, project_lists: Iterable[PrivateLists], path: str) -> PrivacyDecision:
+        """Return the decision for background work on `path` on behalf of a project that has `project_lists`.
+
+        A command in another project may have overruled those lists. The work is then not allowed, because its files
+        would be verified and shared after it has ended.
+        """
+        hiding = tuple(lists for lists in project_lists if lists.hides(path))
+        if not hiding:
+            return _NO_PATTERNS
+        decision = PrivacyDecision(path, project_lists=hiding)
+        return decision._replace(is_allowed=self._changed_answers(decision) is None)
 
     def counts_as_public(self, path: str) -> bool:
         """Return whether `path` is in none of the lists, so that it gets all the checks of a public module.
 
         A team's policy cannot change that without the user's consent.
         """
-        own = _requester_lists(path)
+        own = _decision_for(path).command_lists
         return not self._hides(self._client_lists_for(path) if own is None else own, path)
 
     def may_tell_peers(self, path: str) -> bool:
@@ -186,7 +208,8 @@ class Privacy:
 
         If not, the team that shares the path may still learn it; see `owner`.
         """
-        return not self._hides(self._client_lists_for(path), path) and not self.shared.is_proposed(path)
+        client_lists = chain(_decision_for(path).project_lists, self._client_lists_for(path))
+        return not self._hides(client_lists, path) and not self.shared.is_proposed(path)
 
     def may_ask_proxy(self, path: str) -> bool:
         """Return whether `path` may be sent to the proxies in GOPROXY."""
@@ -196,8 +219,10 @@ class Privacy:
         """Return where to request `path`. Use no other upstream for the request, since the settings may change."""
         reading = self._current()
         steps, is_trusted = reading.upstream
-        commands = _requester_lists(path)
-        if self._is_listed("no_proxy", path, reading, only=commands):
+        decision = _decision_for(path)
+        commands = decision.command_lists
+        is_kept_by_project = any(lists.no_proxy.matches(path) for lists in decision.project_lists)
+        if is_kept_by_project or self._is_listed("no_proxy", path, reading, only=commands):
             return Route(steps, uses_proxies=False)
         if commands is None:
             # Work that a command has started can outlive it, so the last one that hid the path counts too.
@@ -216,6 +241,8 @@ class Privacy:
 
     def may_ask_sumdb(self, path: str) -> bool:
         """Return whether `path` may be sent to the checksum database. `go` looks up a toolchain in any case."""
+        if any(lists.no_sumdb.matches(path) for lists in _decision_for(path).project_lists):
+            return False
         return is_toolchain(path) or not self._is_listed("no_sumdb", path)
 
     def may_forward_lookup(self, path: str) -> bool:
@@ -223,24 +250,10 @@ class Privacy:
 
         Even if the client's patterns are unknown, the request shows that it has no pattern such as `*`.
         """
-        commands = _requester_lists(path)
+        commands = _decision_for(path).command_lists
         if commands is None:
             commands = [lists.narrowed() for lists in self.sessions()]
         return is_toolchain(path) or not self._is_listed("no_sumdb", path, only=commands)
-
-    def honors(self, project_lists: Iterable[PrivateLists], path: str) -> bool:
-        """Return whether `path` is sent nowhere that a project's lists forbid, so that background work may use it.
-
-        The node remembers those lists, but a later command in another project may have overruled them.
-        """
-        return not any(
-            self.may_tell_peers(path)
-            or (lists.no_proxy.matches(path) and self.may_ask_proxy(path))
-            or (lists.no_sumdb.matches(path) and self.may_ask_sumdb(path))
-            or (lists.is_explicit and self.owner(path) is not None)
-            for lists in project_lists
-            if lists.hides(path)
-        )
 
     def private_for_client(self, client_lists: Sequence[PrivateLists]) -> PathMatcher:
         """Return a matcher for the paths that are private for a client whose environment has `client_lists`.
@@ -252,12 +265,13 @@ class Privacy:
     def owner(self, path: str) -> SwarmSetting | None:
         """Return the team that shares `path`, as `SharedPaths.owner` does.
 
-        Returns None while a command is running whose explicit `private` setting matches the path.
+        Returns None while a command is running whose explicit `private` setting matches the path, and during
+        the work for a project with such a setting.
         """
         owner = self.shared.owner(path)
         if owner is None or any(lists.is_explicit and lists.private.matches(path) for lists in self.sessions()):
             return None
-        return owner
+        return None if any(lists.is_explicit for lists in _decision_for(path).project_lists) else owner
 
     def record_request(self, path: str, has_known_patterns: bool = True) -> None:
         """Record that a command requested `path`. It stops being private if only an exited command made it so.
@@ -273,26 +287,10 @@ class Privacy:
                 self._requested = set()
             self._requested.add(path)
 
-    def record_public(self, path: str) -> None:
-        """Record that the checksum database lists `path`, or that a proxy has served it as a public module.
-
-        A command's patterns such as `*` then stop hiding it from others, provided that they keep it from the checksum
-        database. If they do not, that command may be the reason why a private database lists it.
-        """
-        if path not in self._public and len(self._public) < MAX_PUBLIC_PATHS:
-            self._public.add(path)
-            if path not in self._requested and any(lists.hides(path) for lists in self._remembered):
-                self._revealed_count += 1
-
     def record_download(self, path: str) -> None:
         """Record that a proxy has served a file of `path` for the request that the calling task handles."""
-        if _requester_lists(path) is not None and self.may_tell_peers(path):
-            self.record_public(path)
-
-    @property
-    def has_broad_patterns(self) -> bool:
-        """Whether any command has had a pattern such as `*` in GONOSUMDB, so that `record_public` has an effect."""
-        return any(lists.no_sumdb.text != lists.narrowed().no_sumdb.text for lists in self._remembered)
+        if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
+            self._record_public(path)
 
     def set_shared(self, shared: SharedPaths) -> None:
         """Replace the shared paths. Blocks.
@@ -347,14 +345,17 @@ class Privacy:
             "unlisted": "" if self._from_go else str(subtract_patterns(go_private, self._settings.private)),
         }
 
-    def _answers(self, path: str) -> tuple[bool, ...]:
-        questions = self.counts_as_public, self.may_tell_peers, self.may_ask_proxy, self.may_ask_sumdb
-        return tuple(question(path) for question in questions)
+    def _changed_answers(self, decision: PrivacyDecision) -> tuple[object, ...] | None:
+        """Return the answers to all questions about the decision's path, or None if it changes none of them."""
+        questions = self.counts_as_public, self.may_tell_peers, self.may_ask_proxy, self.may_ask_sumdb, self.owner
+        without = tuple(bool(question(decision.path)) for question in questions)
+        with _applying(decision):
+            answers = tuple(bool(question(decision.path)) for question in questions)
+        return None if answers == without else answers
 
     def _hides(self, client_lists: Iterable[PrivateLists], path: str) -> bool:
-        return self.shared.matches(path) or any(
-            lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
-        )
+        all_lists = chain(self._current_node_lists(), client_lists)
+        return self.shared.matches(path) or any(lists.hides(path) for lists in all_lists)
 
     def _is_listed(
         self, key: str, path: str, reading: _Reading | None = None, *, only: Sequence[PrivateLists] | None = None
@@ -394,12 +395,31 @@ class Privacy:
     def _client_lists_for(self, path: str) -> Iterable[PrivateLists]:
         """Return the commands' lists that restrict what the node does with `path` on its own initiative."""
         commands = self.sessions() if path in self._requested else self._remembered
-        own = _requester_lists(path)
+        own = _decision_for(path).command_lists
         if own is not None:
             return (*own, *(lists.narrowed() for lists in commands))
-        if path in self._public:
-            return (_for_public_path(lists, path) for lists in commands)
-        return commands
+        return (lists.narrowed() if self._is_exempt(path, lists) else lists for lists in commands)
+
+    def _is_exempt(self, path: str, lists: PrivateLists) -> bool:
+        """Return whether `path` is known to be public, so that patterns such as `*` in `lists` do not hide it.
+
+        The lists must keep it from the checksum database. Otherwise their command may be the reason why a private
+        database lists it.
+        """
+        replaces_lost_lists = lists is EVERYTHING
+        if replaces_lost_lists or not lists.no_sumdb.matches(path):
+            return False
+        is_broad = lists.no_sumdb.text != lists.narrowed().no_sumdb.text
+        with suppress(StoreError):
+            if is_broad and path not in self._public and self._is_verified(path):
+                self._record_public(path)
+        return path in self._public
+
+    def _record_public(self, path: str) -> None:
+        if path not in self._public and len(self._public) < MAX_PUBLIC_PATHS:
+            self._public.add(path)
+            if path not in self._requested and any(lists.hides(path) for lists in self._remembered):
+                self._revealed_count += 1
 
     def _current_node_lists(self) -> tuple[PrivateLists, ...]:
         return self._current().lists if self._from_go else self._reading.lists
@@ -433,22 +453,20 @@ class _Matcher:
         self.matches = matches
 
 
-def _for_public_path(lists: PrivateLists, path: str) -> PrivateLists:
-    """Return what remains of a command's `lists` for a path that `record_public` has recorded."""
-    replaces_lost_lists = lists is EVERYTHING
-    return lists.narrowed() if lists.no_sumdb.matches(path) and not replaces_lost_lists else lists
+def current_decision() -> PrivacyDecision:
+    """Return the decision for the request that the calling task serves."""
+    decision = current_context().privacy
+    return decision if isinstance(decision, PrivacyDecision) else _NO_PATTERNS
 
 
-def _handling(request: CommandRequest) -> AbstractContextManager[None]:
-    return using_context(current_context()._replace(command=request))
+def _decision_for(path: str) -> PrivacyDecision:
+    """Return the current decision if it is about `path` or a path below it."""
+    decision = current_decision()
+    return decision if f"{decision.path}/".startswith(f"{path}/") else _NO_PATTERNS
 
 
-def _requester_lists(path: str) -> Sequence[PrivateLists] | None:
-    """Return the lists of the command that the calling task serves, if it requested `path` or a path below it."""
-    request = current_context().command
-    if isinstance(request, CommandRequest) and f"{request.path}/".startswith(f"{path}/"):
-        return request.lists
-    return None
+def _applying(decision: PrivacyDecision) -> AbstractContextManager[None]:
+    return using_context(current_context()._replace(privacy=decision))
 
 
 def read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:

@@ -101,7 +101,9 @@ def build_core(
         limits=context.limits.sessions,
     )
     go_settings = GoSettings(context.environ)
-    privacy = Privacy(config, go_settings, sessions.private, listen=replace(config.listen, port=context.port))
+    listen = replace(config.listen, port=context.port)
+    is_verified = context.store.file_rows.has_proven_mod
+    privacy = Privacy(config, go_settings, sessions.private, listen=listen, is_verified=is_verified)
     unproven_deliveries = UnprovenDeliveries(time.time)
     burst = BurstDetector(sessions.has_active_command)
     network = NetworkPolicy(

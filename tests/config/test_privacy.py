@@ -6,11 +6,13 @@ from __future__ import annotations
 
 import json
 import random
+from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from p2pmods.base.concurrency.request_context import current_context
-from p2pmods.base.errors import UsageError
+from p2pmods.base.errors import StoreError, UsageError
 from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
@@ -18,7 +20,9 @@ from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
 from p2pmods.config.private_lists import PrivateLists, lists_from_go_env
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.proxy.fetch.request import FetchRequest
 from tests.clocks import ManualClock
 
 PATH = "git.corp.example/team/secret"
@@ -30,10 +34,9 @@ def environ(tmp_path):
     return {"GOENV": str(tmp_path / "env"), "PATH": "", "P2PMODS_DATA": str(tmp_path)}
 
 
-def make_privacy(environ, **flags):
-    return Privacy(
-        load_config(flags, environ, lambda: None), GoSettings(environ, monotonic=ManualClock(100.0, step=0.001))
-    )
+def make_privacy(environ, *, sessions=tuple, is_verified=lambda _path: False, **flags):
+    go = GoSettings(environ, monotonic=ManualClock(100.0, step=0.001))
+    return Privacy(load_config(flags, environ, lambda: None), go, sessions, is_verified=is_verified)
 
 
 def visible_to(privacy, path=PATH):
@@ -231,10 +234,54 @@ def test_a_toolchain_is_looked_up_despite_gonosumdb(environ):
 
 @pytest.mark.parametrize("settings", [{"GONOSUMDB": "*,git.corp.example"}, {"GOPRIVATE": "*", "GONOSUMDB": "none"}])
 def test_a_checksum_record_does_not_reveal_a_path_that_a_command_named_or_looked_up(environ, settings):
-    privacy = make_privacy(environ)
+    privacy = make_privacy(environ, is_verified=lambda _path: True)
     privacy.remember([lists_from_go_env(settings)])
-    privacy.record_public(PATH)
     assert not privacy.may_tell_peers(PATH)
+
+
+def test_a_broad_pattern_hides_a_path_until_the_index_shows_that_it_is_verified(environ):
+    is_verified = Mock(side_effect=[StoreError("the index is unreadable"), False, True])
+    privacy = make_privacy(environ, is_verified=is_verified)
+    privacy.remember([lists_from_go_env({"GONOSUMDB": "*"})])
+    before = privacy.state
+    assert [privacy.may_tell_peers(PATH) for _ in range(4)] == [False, False, True, True]
+    assert privacy.state != before
+
+
+def test_ordinary_patterns_cause_no_query_of_the_index(environ):
+    privacy = make_privacy(environ, is_verified=pytest.fail)
+    privacy.remember([lists_from_go_env({"GOPRIVATE": "git.corp.example,*.corp.example"})])
+    assert (visible_to(privacy), visible_to(privacy, "example.com/open")) == (set(), EVERYBODY)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_background_work_sends_a_path_only_where_go_would_send_it_in_that_project(environ, seed):
+    rng, running, requests = random.Random(seed), [], []
+    privacy = make_privacy(environ, sessions=lambda: running)
+    key = FileKey(ModuleVersion(PATH, "v1.0.0"), FileKind.ZIP)
+    values = ["*", "git.corp.example", "none", "other.example", "", "", ""]
+    for _ in range(25):
+        settings = {name: rng.choice(values) for name in ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")}
+        listing = {name for name, value in settings.items() if (value or settings["GOPRIVATE"]) in values[:2]}
+        forbids = {"peers": listing, "proxy": "GONOPROXY" in listing, "database": "GONOSUMDB" in listing}
+        running[:] = own = [lists_from_go_env(settings)]
+        privacy.remember(own)
+        privacy.record_request(PATH)
+        running.clear()
+        request = FetchRequest(key, privacy=privacy.for_project(own, PATH))
+        requests.append((request, own, set(filter(forbids.get, forbids))))
+        otherwise = visible_to(privacy)
+        for earlier, lists, forbidden in requests:
+            with earlier.applied():
+                assert visible_to(privacy) == otherwise - forbidden
+            assert privacy.for_project(lists, PATH).is_allowed == otherwise.isdisjoint(forbidden)
+
+
+def test_a_projects_explicit_patterns_hide_a_path_even_from_the_team(environ):
+    privacy = make_privacy(environ)
+    privacy.set_shared(SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=CORP.private),)))
+    assert privacy.for_project([CORP], PATH).is_allowed
+    assert not privacy.for_project([replace(CORP, is_explicit=True)], PATH).is_allowed
 
 
 def test_an_extended_gonoproxy_still_keeps_private_paths_from_proxies():

@@ -32,8 +32,8 @@ class ClientEnv(Protocol):
         """Return whether this environment is used to download `path`, which the client must have marked private."""
 
 
-class CommandRequest(Protocol):
-    """The part of `config.privacy.CommandRequest` that this lower layer needs."""
+class PrivacyDecision(Protocol):
+    """The part of `config.privacy.PrivacyDecision` that this lower layer needs."""
 
     @property
     def sharing_key(self) -> object:
@@ -92,7 +92,7 @@ class RequestContext(NamedTuple):
     purpose: FetchPurpose = FetchPurpose.COMMAND
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
-    command: CommandRequest | None = None  # set if the private patterns of the requesting command are known
+    privacy: PrivacyDecision | None = None  # set if the private patterns of the command or project are known
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
     guests: GuestBudget | None = None  # see `is_for_guest`
 
@@ -111,7 +111,7 @@ class RequestContext(NamedTuple):
         private patterns treat the module differently. Guests share work only with each other.
         """
         rights = None if path is None else (self.client_env_for(path), self.purpose)
-        privacy = None if self.command is None else self.command.sharing_key
+        privacy = None if self.privacy is None else self.privacy.sharing_key
         return self.is_offline, self.fail_fast_timeout, self.purpose.may_prompt, rights, privacy, self.guests
 
 

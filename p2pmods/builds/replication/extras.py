@@ -12,13 +12,13 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.location import Location
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.projects.used_files import UsedFiles
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy import Privacy, PrivacyDecision
     from p2pmods.protocol.replication.needs import Need
 
 
 @dataclass(frozen=True, slots=True)
 class Extras:
-    """Lists the extra files, the most important first, without those whose paths might leak.
+    """Lists the extra files, the most important first, each with the privacy decision that allows it.
 
     The methods block. They list only the files from the locations that `is_included` accepts.
     """
@@ -27,20 +27,24 @@ class Extras:
     used_files: UsedFiles
     privacy: Privacy
 
-    def used(self, is_included: Callable[[Location], bool] = lambda _: True) -> list[Need]:
+    def used(self, is_included: Callable[[Location], bool] = lambda _: True) -> dict[Need, PrivacyDecision]:
         """Return the files that `go` commands have used recently. A private one is of no use without its hash."""
-        honors = cache(self.privacy.honors)
-        uses = ((caller, need) for caller, need in self.used_files.recent() if is_included(caller.location))
-        needs = (need for caller, need in uses if honors(caller.private, need.path))
-        return [need for need in dict.fromkeys(needs) if need.h1 or self.privacy.may_tell_peers(need.path)]
+        decide = cache(self.privacy.for_project)
+        found: dict[Need, PrivacyDecision] = {}
+        for caller, need in self.used_files.recent():
+            if is_included(caller.location) and (decision := decide(caller.private, need.path)).is_allowed:
+                found.setdefault(need, decision)
+        return {need: found[need] for need in found if need.h1 or self.privacy.may_tell_peers(need.path)}
 
-    def of_repositories(self, is_included: Callable[[Location], bool] = lambda _: True) -> list[Need]:
+    def of_repositories(
+        self, is_included: Callable[[Location], bool] = lambda _: True
+    ) -> dict[Need, PrivacyDecision]:
         """Return the files for the rest of the projects' repositories.
 
         The patterns of all projects apply, because one repository can contain several of them.
         """
         projects = self.projects.all()
         private = {lists for project in projects for lists in project.settings.private}
-        is_allowed = cache(partial(self.privacy.honors, private))
+        decide = cache(partial(self.privacy.for_project, private))
         needs = (need for project in projects if is_included(project.whole_location) for need in project.rest)
-        return [need for need in dict.fromkeys(needs) if is_allowed(need.path)]
+        return {need: decision for need in needs if (decision := decide(need.path)).is_allowed}

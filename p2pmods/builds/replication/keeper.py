@@ -13,13 +13,13 @@ from __future__ import annotations
 import math
 import time
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.concurrency.backoff import Backoff
-from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
+from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.builds.replication.teammates import Teammates
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy import Privacy, PrivacyDecision
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.fetcher import Fetcher
 
@@ -49,11 +49,13 @@ _DAY: Final = 86400  # seconds
 _REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
 
 
-class _Missing(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Missing:
     """A file to fetch, with its hash in go.sum. `is_required` means that a build is known to read it, or may soon."""
 
     h1: str
     is_required: bool
+    privacy: PrivacyDecision = field(compare=False)
     demand: Demand = Demand.OWN
 
 
@@ -192,6 +194,7 @@ class Keeper:
         Zips that go.sum lists only for the tests of dependencies come last, because no build waits for them.
         """
         missing: dict[Need, bool] = {}  # whether each can wait
+        decisions: dict[Need, PrivacyDecision] = {}
         required = set[Need]()
         kept: dict[Need, KeptFile] = {}
         for project in self._projects.all():
@@ -202,12 +205,13 @@ class Keeper:
             unused = _unused_paths(project) if new else set()
             for need in sorted(new, key=lambda need: (need.is_zip, need)):
                 is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
-                is_allowed = self._privacy.honors(project.settings.private, need.path)
-                if is_wanted and is_allowed and not self._inventory.is_refused(need.name):
+                decisions[need] = self._privacy.for_project(project.settings.private, need.path)
+                if is_wanted and decisions[need].is_allowed and not self._inventory.is_refused(need.name):
                     missing[need] = need.is_zip and need.path in unused
             required |= missing.keys() & project.build
             required |= (missing.keys() & project.fetched).difference(project.listed)
-        own = {need.key: _Missing(need.h1, need in required) for need in sorted(missing, key=missing.__getitem__)}
+        in_order = sorted(missing, key=missing.__getitem__)
+        own = {need.key: _Missing(need.h1, need in required, decisions[need]) for need in in_order}
         return own | {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
 
     def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[FileKey, _Missing]:
@@ -226,7 +230,7 @@ class Keeper:
                 today = self._inventory.downloaded_since(extra, time.time() - _DAY)
                 allowance[demand] = min(allowance[demand], self._limits.max_daily_repository_bytes - today)
             for need in new if allowance[demand] > 0 else ():
-                missing.setdefault(need.key, _Missing(need.h1, False, demand))
+                missing.setdefault(need.key, _Missing(need.h1, False, needs[need], demand))
         self._allowance = allowance
         return missing
 
@@ -242,14 +246,17 @@ class Keeper:
         problem = await self._gate.wait_turn(for_others=False)
         if demand is Demand.OWN:
             self.problem = problem
-        if problem is not None or not is_wanted():
+        # Decide again, because a command may have overruled the project's patterns during the wait.
+        privacy = self._privacy.for_project(missing[key].privacy.project_lists, key.module.path)
+        if problem is not None or not is_wanted() or not privacy.is_allowed:
             return
+        request = FetchRequest(key, missing[key].h1 or None, purpose=FetchPurpose.BACKGROUND, privacy=privacy)
         is_temporary = True
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
-            with working_for(FetchPurpose.BACKGROUND):
-                size = await self._fetch(key, missing[key].h1, may_copy=not is_unlisted)
+            with request.applied():
+                size = await self._fetch(request, may_copy=not is_unlisted)
             if demand in self._allowance:
                 self._allowance[demand] -= size
             is_temporary = key.kind is not FileKind.INFO  # If no source has one, it is synthesized and not stored.
@@ -264,18 +271,19 @@ class Keeper:
             delay = self._backoff(longest).delay(count) if is_urgent else longest
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
 
-    async def _fetch(self, key: FileKey, h1: str, *, may_copy: bool) -> int:
+    async def _fetch(self, request: FetchRequest, *, may_copy: bool) -> int:
         """Fetch a file, and return its size.
 
         A copy from peers comes first. An ordinary fetch cannot be interrupted for a command, and would make a
         teammate's manifest the first one that this node has accepted.
         """
+        key, h1 = request.key, request.h1
         if may_copy and self._copier is not None and not self._fetcher.local_files.is_held(key):
             if h1 and await self._copier.copy_own_private(key, h1):
                 return self._inventory.pinned_size(key, h1) or 0
             if key.kind is FileKind.ZIP:
                 await self._copier.copy_own_zip(key)
-        return (await self._fetcher.get(FetchRequest(key, h1=h1 or None))).size
+        return (await self._fetcher.get(request)).size
 
 
 def _unused_paths(project: KnownProject) -> set[str]:

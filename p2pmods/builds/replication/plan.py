@@ -16,7 +16,7 @@ from p2pmods.protocol.replication.placement import Candidate, choose, split
 from p2pmods.store.eviction_and_withdrawal import Demand
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Mapping, Sequence
 
     from p2pmods.base.reports.projects import CopiesReport
     from p2pmods.builds.projects.follower import Follower
@@ -145,7 +145,7 @@ class Planner:
         if any(team.role.announces for team in teams) and self.projects.locate_exclusions().items:
             self.follower.check_trees()  # This may show that a project belongs to an excluded repository.
         projects = [(project, project.needs(self.projects.platforms)) for project in self.projects.all()]
-        wanted = {
+        wanted: dict[Demand, Collection[Need]] = {
             Demand.OWN: list({need for _, needs in projects for need in needs}),
             Demand.USED: self.extras.used(),
             Demand.REPOSITORY: self.extras.of_repositories(),
@@ -179,16 +179,16 @@ class Planner:
         sets = {PUBLISHED: self._published(team)}
         partial_ids = set()
         for project, needs in shared:
-            is_allowed = cache(partial(self.privacy.honors, project.settings.private))
-            entries = {need: entry for need in needs if (entry := entry_for(need)) and is_allowed(need.path)}
+            decide = cache(partial(self.privacy.for_project, project.settings.private))
+            entries = {need: entry for need in needs if (entry := entry_for(need)) and decide(need.path).is_allowed}
             sets[project.id] = ProjectSet.of(entries.values())
             if not all(need in entries and entries[need].size for need in project.build):
                 partial_ids.add(project.id)
         # Even in a large team, these sets must leave the team's quota to the projects.
         max_files = min(MAX_NEEDS, TEAM_QUOTA[1] // (2 * len({*team.members, team.node})))
-        for name, needs in extras.items():
+        for name, extra in extras.items():
             named = frozenset[Need]().union(*(item.needs for item in sets.values()))
-            new = (entry for entry in map(entry_for, needs) if entry and entry.size and entry not in named)
+            new = (entry for entry in map(entry_for, extra) if entry and entry.size and entry not in named)
             sets[name] = ProjectSet.of(islice(new, max_files))
         sets = within_quota(sets)
         self._count_copies(plan, team, [project for project, _ in shared], sets, partial_ids)

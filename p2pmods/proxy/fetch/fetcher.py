@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.race import Attempt, NoResult, race
-from p2pmods.base.concurrency.request_context import current_context, fail_fast, working_for
+from p2pmods.base.concurrency.request_context import current_context, fail_fast
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, has_waiting_client
@@ -180,7 +180,7 @@ class Fetcher:
         flight = key, request.h1, request.cached_only  # `ModuleSingleflight` also separates the purposes.
         fetch = partial(self._fetch, request)
         try:
-            with working_for(request.purpose):
+            with request.applied():
                 if not request.cached_only and (fresh := await self._bypass_withdrawal(key)) is not None:
                     return fresh
                 joins_prefetch = key in self._prefetching
@@ -234,7 +234,7 @@ class Fetcher:
             result = replace(result, source=prefetched.source, provider=prefetched.provider, delta=prefetched.delta)
         if h1 is not None and result.h1 not in (None, h1) and not result.proven:
             fetch = partial(self._fetch_by_hash, result, h1, request.cached_only)
-            result = await self._by_hash.get(key.module.path, request, fetch)
+            result = await self._by_hash.get(key.module.path, (key, h1, request.cached_only), fetch)
         if not request.cached_only:
             await self._block_check.enforce(result)
         return result

@@ -2,22 +2,36 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
-from p2pmods.base.concurrency.request_context import FetchPurpose
+from p2pmods.base.concurrency.request_context import FetchPurpose, current_context, using_context
+from p2pmods.config.privacy import PrivacyDecision, current_decision
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from p2pmods.go.gomod.module import FileKey
 
 
-class FetchRequest(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class FetchRequest:
     """A request for the file `key`.
 
     `h1` is the hash in the requester's go.sum. A file with that hash is accepted even if there is no other evidence
     for it. A file with a different hash is returned only if it is verified, or if no source has the matching one.
+
+    `privacy` defaults to the decision for the client that is being served; see `Privacy.serving`. Background work
+    gets its decision from `Privacy.for_project`.
     """
 
     key: FileKey
     h1: str | None = None
     cached_only: bool = False  # look only in the store and in Go's module cache
     purpose: FetchPurpose = FetchPurpose.COMMAND
+    privacy: PrivacyDecision = field(default_factory=current_decision)
+
+    def applied(self) -> AbstractContextManager[None]:
+        """Apply the purpose and the privacy decision to this block. A stricter purpose of the caller stays."""
+        context = current_context()
+        return using_context(context._replace(purpose=max(self.purpose, context.purpose), privacy=self.privacy))

@@ -231,7 +231,7 @@ class Search:
                 # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, synthesize
                 # the `.info` file, so that `go` does not wait for a Git host that may be down.
                 mod = FileKey(key.module, FileKind.MOD)
-                has_mod = self._sources.store.pinned.has(mod, h1) or await fetch(self.request._replace(key=mod))
+                has_mod = self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod))
                 found = synthesized_info(key) if has_mod else None
         except Refused as error:
             found = None

@@ -44,7 +44,6 @@ class PublicPaths:
         self._privacy = privacy
         self._databases = databases
         self._changed_mods: set[ModuleVersion] = set()
-        self._has_reported_all = False
         self._privacy_state: object = None  # as of the last update, or None if a file has changed since
 
     def on_rows_changed(self, keys: Iterable[FileKey]) -> None:
@@ -61,7 +60,6 @@ class PublicPaths:
         self._privacy_state = self._privacy.state
         changed = [self._changed_mods.pop() for _ in range(len(self._changed_mods))]
         try:
-            self._report_verified(changed)
             paths = self._store.file_rows.unproven_in_module_cache()
             candidates = set(filter(self._privacy.may_ask_sumdb, paths))
             unknown = {path for path in candidates - self.public if not (paths[path] or self._has_record(path))}
@@ -74,20 +72,6 @@ class PublicPaths:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
-
-    def _report_verified(self, changed: Iterable[ModuleVersion]) -> None:
-        """Report the paths of verified modules, so that one command's GONOSUMDB=* does not end their sharing."""
-        if not self._privacy.has_broad_patterns:
-            return
-        modules = (
-            filter(self._is_verified, changed) if self._has_reported_all else self._store.file_rows.proven_mods()
-        )
-        for module in modules:
-            self._privacy.record_public(module.path)
-        self._has_reported_all = True
-
-    def _is_verified(self, module: ModuleVersion) -> bool:
-        return any(stored.proven for stored in self._store.indexed_copies(FileKey(module, FileKind.MOD)))
 
     def _has_record(self, path: str) -> bool:
         parent, _, name = escape_path(path).rpartition("/")

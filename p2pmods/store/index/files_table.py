@@ -96,6 +96,7 @@ class FileRows:
         self._layout = layout
         self._recent: dict[FileKey, StoredFile | None] = {}
         self._recent_as_of = -1
+        self._unproven_as_of: dict[str, int] = {}  # the write count at which each path had no proven `.mod`
         # Called after each write, in the writing thread.
         self.on_change: Listeners[[Iterable[FileKey]]] = Listeners()
 
@@ -127,6 +128,18 @@ class FileRows:
         """Return whether the store or the module cache has a row for any file of `module`."""
         sql = "SELECT 1 FROM files WHERE path = ? AND version = ? LIMIT 1"
         return bool(self._database.read(sql, (module.path, module.version)))
+
+    def has_proven_mod(self, path: str) -> bool:
+        """Return whether `proven_mods` includes any version of `path`."""
+        as_of = self._database.writes
+        if self._unproven_as_of.get(path) == as_of:  # A scan asks once for each file of the path.
+            return False
+        if self._database.read("SELECT 1 FROM files WHERE path = ? AND proven AND kind = 'mod' LIMIT 1", (path,)):
+            return True
+        if len(self._unproven_as_of) >= MAX_CACHED_ROWS:
+            self._unproven_as_of = {}
+        self._unproven_as_of[path] = as_of
+        return False
 
     def delta(self, stored: StoredFile) -> Delta | None:
         """Return how a zip was built, if it came by delta download. To keep lookups quick, `get` leaves this out."""

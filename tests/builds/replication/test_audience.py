@@ -26,6 +26,7 @@ from p2pmods.builds.replication.extras import Extras
 from p2pmods.builds.replication.plan import Planner, Role, TeamView
 from p2pmods.builds.sessions.session import Session
 from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.privacy import PrivacyDecision
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
@@ -85,7 +86,9 @@ class Laptop:
             self.projects.add(str(directory), BuildSettings(), Needs(), is_local=how == "local")
 
     def announced(self):
-        privacy = SimpleNamespace(shared=SharedPaths(swarms=self.teams), may_tell_peers=bool, honors=lambda *_: True)
+        privacy = SimpleNamespace(
+            shared=SharedPaths(swarms=self.teams), may_tell_peers=bool, for_project=lambda *_: PrivacyDecision()
+        )
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
         store = SimpleNamespace(file_rows=SimpleNamespace(published_files=list))
         extras = Extras(self.projects, self.used, privacy)

@@ -13,6 +13,7 @@ from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.store.limits import StoreLimits
+from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.builds.replication.replicas import GADGET, has, wait_kept
@@ -199,3 +200,25 @@ async def test_setting_and_ci_decide_whether_projects_are_kept(
     node = await cluster.start("ann", replicate=replicate, environ=environ)
     replication = (await node.status())["projects"]["replication"]
     assert (bool(started), replication and replication["mode"]) == (is_kept, "own" if is_kept else None)
+
+
+async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_files_are_queued(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK, max_own_in_flight=1, follow_interval=3600))
+    first, release = ModuleVersion("a.example/first", "v1.0.0"), trio.Event()
+    world.publish(first), world.publish(SECRET), world.publish()
+
+    async def delayed(exchange):
+        await release.wait()
+        await send(exchange)
+
+    world.upstream.fault(f"/{first.path}/@v/v1.0.0.info", delayed)
+    node = await cluster.start("ann", replicate="own")
+    lists = dict.fromkeys(("private", "no_proxy", "no_sumdb"), "corp.example")
+    await add_project(world, node, first, SECRET, WIDGET, private=[lists])
+    await wait_until(lambda: world.request_count(f"{first.path}/@v/v1.0.0.info"))
+    session = await node.control("POST", "sessions", {"private": []})
+    assert (await node.get(f"/{session['token']}/{SECRET.path}/@v/list")).status_code == 200
+    await node.control("DELETE", f"sessions/{session['token']}")
+    release.set()
+    await wait_kept(node, WIDGET)
+    assert [path for path in world.upstream.requests if SECRET.path in path] == [f"/{SECRET.path}/@v/list"]
