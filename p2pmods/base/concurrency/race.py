@@ -11,6 +11,7 @@ and peers.
 from __future__ import annotations
 
 import math
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
 
 T = TypeVar("T")
+E = TypeVar("E", bound=Exception)
 Errors = type[Exception] | tuple[type[Exception], ...]
 
 DEFAULT_HEAD_START: Final = 0.25  # seconds; a head start within which a reachable machine responds (RFC 8305)
@@ -41,13 +43,15 @@ class Attempt(Generic[T]):
 
     `head_start` is the number of seconds after which the next attempt starts in parallel. If it is infinite, the next
     attempt waits for all that have started. An error in `final_errors` ends the race. If `background` is set, the
-    attempt runs in that task group and continues after the race is over; its result is then discarded.
+    attempt runs in that task group and continues after the race is over; its result is then discarded. The call
+    runs inside `context()`.
     """
 
     call: Callable[[], Awaitable[T]]
     head_start: float = math.inf
     final_errors: Errors = ()
     background: Tasks | None = None
+    context: Callable[[], AbstractContextManager[object]] = nullcontext
 
 
 async def race(
@@ -74,6 +78,23 @@ async def race(
     raise state.error or NoResult
 
 
+async def race_outcomes(attempts: Iterable[Attempt[T | E | None]], failure: type[E]) -> T | E | None:
+    """Like `race`, for attempts that return their outcome: a result, a `failure`, or None if they have nothing.
+
+    Returns the first result, or else the last failure, or else None. A raised `failure` counts like a returned one.
+    """
+    results: list[T | E | None] = []
+    async with trio.open_nursery() as nursery:
+        state = _Race(iter(attempts), failure, results, nursery, has_outcomes=True)
+        await state.run()
+    if results or state.error is None:
+        state.error = None
+        return next(iter(results), None)
+    if isinstance(state.error, failure):
+        return state.error.with_traceback(None)
+    raise state.error
+
+
 class _Race(Generic[T]):
     """The state of one race, which adds its results to `results`.
 
@@ -82,13 +103,20 @@ class _Race(Generic[T]):
     """
 
     def __init__(
-        self, attempts: Iterator[Attempt[T]], recoverable: Errors, results: list[T], nursery: trio.Nursery
+        self,
+        attempts: Iterator[Attempt[T]],
+        recoverable: Errors,
+        results: list[T],
+        nursery: trio.Nursery,
+        *,
+        has_outcomes: bool = False,
     ) -> None:
         self.error: Exception | None = None
         self._attempts = attempts
         self._recoverable = recoverable
         self._results = results
         self._nursery = nursery
+        self._has_outcomes = has_outcomes
         self._is_over = False
         self._has_other_tasks = False
         self._done_events: list[trio.Event] = []  # one for each attempt that a later one may have to wait for
@@ -127,18 +155,26 @@ class _Race(Generic[T]):
 
     async def _try(self, attempt: Attempt[T], done: trio.Event | None = None) -> None:
         try:
-            self._results.append(await attempt.call())
-            self._end()
+            with attempt.context():
+                outcome = await attempt.call()
+            if self._has_outcomes and isinstance(outcome, Exception):
+                self._fail(attempt, outcome)
+            elif outcome is not None or not self._has_outcomes:
+                self._results.append(outcome)
+                self._end()
         except NoResult:
             pass
         except Exception as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
-            if not self._is_over:
-                self.error = error
-            if isinstance(error, attempt.final_errors) or not isinstance(error, self._recoverable):
-                self._end()
+            self._fail(attempt, error)
         finally:
             if done is not None:
                 done.set()
+
+    def _fail(self, attempt: Attempt[T], error: Exception) -> None:
+        if not self._is_over:
+            self.error = error
+        if isinstance(error, attempt.final_errors) or not isinstance(error, self._recoverable):
+            self._end()
 
     def _end(self) -> None:
         self._is_over = True

@@ -39,7 +39,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.race import Attempt, race_outcomes
 from p2pmods.base.concurrency.request_context import current_context, fail_fast
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
@@ -51,7 +51,7 @@ from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.fetch.search import Place, Search, Sources
+from p2pmods.proxy.fetch.search import Place, Search, SourceOutcome, Sources
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
     CachedOnlyMiss,
@@ -74,7 +74,7 @@ if TYPE_CHECKING:
 # The maximum number of prefetched files whose source is remembered until a client requests them.
 MAX_PREFETCH_SOURCES: Final = 10_000
 
-SourceTable = Iterator[Attempt[FetchResult]]
+SourceTable = Iterator[Attempt[SourceOutcome]]
 Outcome = FetchResult | FetchFailed
 
 # The tables of sources. Each method of `Search` says when its source has something to offer.
@@ -129,21 +129,14 @@ def last_sources(search: Search) -> SourceTable:
 
 
 def _source(
-    fetch: Callable[[], Awaitable[FetchResult | None]], *, is_fail_fast: bool = False, head_start: float = math.inf
-) -> Attempt[FetchResult]:
-    """Turn a method of `Search` into an attempt for `race`.
+    fetch: Callable[[], Awaitable[SourceOutcome]], *, is_fail_fast: bool = False, head_start: float = math.inf
+) -> Attempt[SourceOutcome]:
+    """Turn a method of `Search` into an attempt for `race_outcomes`.
 
     With `is_fail_fast`, an unresponsive upstream counts as failed. The next source starts in parallel after
     `head_start` seconds. A policy refusal ends the race.
     """
-
-    async def call() -> FetchResult:
-        with fail_fast() if is_fail_fast else nullcontext():
-            if (found := await fetch()) is None:
-                raise NoResult
-            return found
-
-    return Attempt(call, head_start, final_errors=PolicyRefusal)
+    return Attempt(fetch, head_start, final_errors=PolicyRefusal, context=fail_fast if is_fail_fast else nullcontext)
 
 
 class Fetcher:
@@ -215,10 +208,9 @@ class Fetcher:
         if key.kind is FileKind.ZIP:
             await self._block_check.retry_refused(key.module)
             return None
-        with suppress(SourceError), fail_fast():
-            if (result := await Search(self._sources, FetchRequest(key)).upstream()) is not None:
-                return replace(result, cacheable=False)
-        return None
+        with fail_fast():
+            outcome = await Search(self._sources, FetchRequest(key)).upstream()
+        return replace(outcome, cacheable=False) if isinstance(outcome, FetchResult) else None
 
     async def _deliver(self, request: FetchRequest, outcome: Outcome) -> FetchResult:
         """Adapt an outcome that several requests may share to one of them. Raises FetchFailed and VersionRefused."""
@@ -269,13 +261,14 @@ class Fetcher:
 
         A file that is found by hash is only for commands whose go.sum has that hash, so it is not cacheable.
         """
-        key, found = local.key, None
+        key = local.key
+        found: SourceOutcome = None
         if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):
             found = await self.local_by_hash.find(key, h1)
             if found is None and not cached_only:
                 found = await Search(self._sources, FetchRequest(key, h1)).neighbors()
                 found = found or await download_by_hash(self._ingester, self._upstream, key, h1)
-        return local if found is None else replace(found, cacheable=False)
+        return replace(found, cacheable=False) if isinstance(found, FetchResult) else local
 
     async def get_for_peer(self, key: FileKey) -> FetchResult:
         """Return an `.info` or `.mod` file that a peer requests from this node as its home. Raises FetchFailed.
@@ -311,11 +304,11 @@ class Fetcher:
         tried: list[SourceError] = []
         search = Search(self._sources, request)
         for attempt in local_sources(search):  # They never run in parallel, so this needs no race.
-            try:
-                with suppress(NoResult):
-                    return await attempt.call()
-            except SourceError as error:
-                tried = [error.with_traceback(None)]  # A cycle through this frame would keep the result's file open.
+            outcome = await attempt.call()
+            if isinstance(outcome, FetchResult):
+                return outcome
+            if outcome is not None:
+                tried = [outcome.with_traceback(None)]  # A cycle through this frame would keep a result's file open.
         if request.cached_only:
             tried.append(CachedOnlyMiss())
         elif isinstance(remote := await self._search_remote(search), FetchResult):
@@ -342,25 +335,20 @@ class Fetcher:
             (team_sources, slow_team_sources) if is_shared else (default_sources, slow_default_sources, last_sources)
         )
         is_prefetch = not has_waiting_client()
-        found = None
-        failure: SourceError = Unavailable("search", "no source could be tried")
+        outcome: FetchResult | SourceError = Unavailable("search", "no source could be tried")
         with self._as_prefetch(key) if is_prefetch else nullcontext() as scope, ExitStack() as stack:
-            stack.callback(lambda: search.finish(found))
+            stack.callback(lambda: search.finish(outcome))
             for table in tables:
                 if table is tables[1] and not await self._reopen_slow_upstream(search):
                     continue
-                try:
-                    with suppress(NoResult):
-                        found = await race(table(search), recoverable=SourceError)
-                except SourceError as error:
-                    failure = error.with_traceback(None)
-                if found is not None or isinstance(failure, PolicyRefusal):
+                outcome = await race_outcomes(table(search), SourceError) or outcome
+                if isinstance(outcome, (FetchResult, PolicyRefusal)):
                     break
         if scope is not None and scope.cancelled_caught:
             return Unavailable("prefetch", "canceled, because its command has ended")
-        if found is not None and is_prefetch and not has_waiting_client():
-            self._prefetch_sources[key] = replace(found, body=None, open=None)  # Do not keep the file open.
-        return found or failure
+        if isinstance(outcome, FetchResult) and is_prefetch and not has_waiting_client():
+            self._prefetch_sources[key] = replace(outcome, body=None, open=None)  # Do not keep the file open.
+        return outcome
 
     @contextmanager
     def _as_prefetch(self, key: FileKey) -> Iterator[trio.CancelScope]:

@@ -31,7 +31,6 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
-from p2pmods.proxy.fetch.peers.client import none_on_internal_error
 from p2pmods.proxy.fetch.peers.head_start import Contest, HeadStart
 from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
@@ -64,6 +63,9 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 MODULE_CACHE: Final = "module cache"
+
+# What one attempt returns: the checked file, why its source failed, or None if the source has nothing to offer.
+SourceOutcome = FetchResult | SourceError | None
 
 log = structlog.get_logger()
 
@@ -128,9 +130,8 @@ class Place(Enum):
 class Search:
     """One search for one file, with a method for each source.
 
-    Each of these methods returns the checked file, returns None if its source has nothing to offer, or raises
-    SourceError. Sources can run in parallel, and know of each other only through `outcomes`. That has the places that
-    have been asked, each with its error, or with None if it has not failed.
+    Each of these methods returns a `SourceOutcome`. Sources can run in parallel, and know of each other only through
+    `outcomes`. That has the places that have been asked, each with its error, or with None if it has not failed.
     """
 
     def __init__(self, sources: Sources, request: FetchRequest) -> None:
@@ -165,20 +166,21 @@ class Search:
         bucket = self._sources.bucket
         return None if bucket is None or self._h1 is None else bucket.deferred.get(self._key, self._h1)
 
-    async def module_cache(self) -> FetchResult | None:
+    async def module_cache(self) -> SourceOutcome:
         """Return the file from Go's module cache, after verifying it."""
         sources, key = self._sources, self._key
         if sources.module_cache is None:
             return None
         with error_boundary("a read from Go's module cache", expected=P2pmodsError, file=str(key)):
             if (path := sources.module_cache.find(key)) is None:
-                raise NotInModuleCache(MODULE_CACHE, "not cached")
+                return NotInModuleCache(MODULE_CACHE, "not cached")
             source = Source(SourceKind.MODULE_CACHE, str(sources.module_cache.directory), time.time())
             try:
                 return await sources.ingester.ingest_from_module_cache(key, path, source)
-            except Refused:
-                if self._h1 is None or (found := await sources.local_by_hash.find(key, self._h1)) is None:
-                    raise
+            except SourceError as error:
+                h1 = self._h1 if isinstance(error, Refused) else None
+                if h1 is None or (found := await sources.local_by_hash.find(key, h1)) is None:
+                    return error
                 # It differs from the content that was accepted first, so it is only for this command.
                 return replace(found, cacheable=False)
         return None
@@ -203,7 +205,7 @@ class Search:
 
     # Sources of a private module that a team shares
 
-    async def teammates(self, *, is_last_resort: bool = False) -> FetchResult | None:
+    async def teammates(self, *, is_last_resort: bool = False) -> SourceOutcome:
         """Return the file from a teammate, identified by its go.sum hash or by a signed manifest.
 
         If teammates use up their head start, the bucket and the origin are tried beside them.
@@ -223,7 +225,7 @@ class Search:
 
     async def _from_teammates(
         self, fetch: Callable[..., Awaitable[FetchResult | None]], contest: Contest
-    ) -> FetchResult | None:
+    ) -> SourceOutcome:
         key, h1 = self._key, self._h1
         try:
             found = await fetch(self.request, contest.received)
@@ -234,27 +236,22 @@ class Search:
                 has_mod = self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod))
                 found = synthesized_info(key) if has_mod else None
         except Refused as error:
-            found = None
             self.outcomes[Place.TEAMMATES] = error
-            if self.upstream_error is not None:  # `origin` ran in parallel, and failed too early to report it.
-                raise
+            return None if self.upstream_error is None else error  # `origin` reports it, unless it failed too early.
         return found
 
-    async def origin(self, spool: Spool | None = None) -> FetchResult | None:
+    async def origin(self, spool: Spool | None = None) -> SourceOutcome:
         """Download the file from the module's origin, usually its Git host, unless that has already failed."""
         assert self._sources.peers is not None
         if self.upstream_error is not None:
             return None
-        try:
-            result = await self._download(self._h1, spool)
-        except SourceError as error:
-            if isinstance(refusal := self.outcomes.get(Place.TEAMMATES), Refused):
-                raise refusal from error
-            raise
+        outcome = await self._download(self._h1, spool)
+        if isinstance(outcome, SourceError):
+            return self.outcomes.get(Place.TEAMMATES) or outcome
         self._sources.peers.private_modules.record_origin_download(self._key)
-        return result
+        return outcome
 
-    async def team_copies(self, *, is_last_resort: bool = False) -> FetchResult | None:
+    async def team_copies(self, *, is_last_resort: bool = False) -> SourceOutcome:
         """Return the file from a copy whose signer is offline, for a client without a go.sum hash."""
         assert self._sources.peers is not None
         private_modules = self._sources.peers.private_modules
@@ -265,7 +262,7 @@ class Search:
                 return await self._unless_redundant(partial(fetch, is_last_resort=is_last_resort))
         return None
 
-    async def _unless_redundant(self, ask: Callable[[], Awaitable[FetchResult | None]]) -> FetchResult | None:
+    async def _unless_redundant(self, ask: Callable[[], Awaitable[SourceOutcome]]) -> SourceOutcome:
         """Call `ask`, but wait for no slow teammate once this search has turned out to be a redundant probe."""
         if self._key.kind is not FileKind.INFO:
             return await ask()
@@ -277,12 +274,12 @@ class Search:
 
     # Sources of any other module
 
-    async def neighbors_during_outage(self) -> FetchResult | None:
+    async def neighbors_during_outage(self) -> SourceOutcome:
         """Try `neighbors` first if the upstream is unreachable, or if a neighbor has just had to stand in for it."""
         state = self._sources.upstream.state
         return await self.neighbors() if state.is_down or state is UpstreamState.DEGRADED else None
 
-    async def neighbors(self) -> FetchResult | None:
+    async def neighbors(self) -> SourceOutcome:
         """Request the file from neighbors by its go.sum hash. They are asked at most once per search.
 
         An `.info` file has no hash, so it is synthesized from the version.
@@ -299,12 +296,12 @@ class Search:
         if not is_offline:
             sources.prover.on_fetch_started(key)
         sources.block_check.start(key)
-        found = await none_on_internal_error(sources.peers.fetcher.by_hash(key, self._h1, is_offline=is_offline))
-        if found is not None and not is_offline and not self._is_not_found:
+        found = await _from_peers(sources.peers.fetcher.by_hash(key, self._h1, is_offline=is_offline))
+        if isinstance(found, FetchResult) and not is_offline and not self._is_not_found:
             sources.upstream.record_stand_in()
         return found
 
-    async def spared_teammates(self) -> FetchResult | None:
+    async def spared_teammates(self) -> SourceOutcome:
         """Request the file by hash from the teammates whose batteries are low, because the upstream has failed.
 
         They advertise no zips. Without a go.sum, the hash comes from a manifest or from the checksum database.
@@ -321,7 +318,7 @@ class Search:
             return None
         sources.block_check.start(key)
         is_down = sources.upstream.state.is_down
-        return await none_on_internal_error(peers.fetcher.by_hash(key, h1, is_offline=is_down, is_last_resort=True))
+        return await _from_peers(peers.fetcher.by_hash(key, h1, is_offline=is_down, is_last_resort=True))
 
     async def running_search(self) -> FetchResult | None:
         """Wait for a search for the same file that another client has started, for example one without a go.sum.
@@ -334,15 +331,15 @@ class Search:
                 return found
         return None
 
-    def finish(self, found: FetchResult | None) -> None:
+    def finish(self, outcome: SourceOutcome) -> None:
         """Pass the result to the searches that wait for this one."""
         if self._sources.searches.get(self._shared_key) is self._result:
             del self._sources.searches[self._shared_key]
         if self._sources.downloads.get(self._key) is self._result:
             del self._sources.downloads[self._key]
-        self._result.resolve(found)
+        self._result.resolve(outcome if isinstance(outcome, FetchResult) else None)
 
-    async def providers_before_bucket(self) -> FetchResult | None:
+    async def providers_before_bucket(self) -> SourceOutcome:
         """Request metadata from a peer that has it. A home that lacks it would download it from the upstream."""
         bucket, peers = self._public_bucket(), self._sources.peers
         if self._is_zip or bucket is None or peers is None or not bucket.is_promising(self._key.module):
@@ -350,7 +347,7 @@ class Search:
         await peers.fetcher.wait_warmed_up()
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
         from_peers = partial(peers.fetcher.metadata_from_provider, self._key)
-        return await none_on_internal_error(peers.head_start.run(contest, from_peers, self.bucket))
+        return await _from_peers(peers.head_start.run(contest, from_peers, self.bucket))
 
     async def bucket_metadata(self) -> FetchResult | None:
         """Download an `.info` or `.mod` file from the bucket."""
@@ -372,7 +369,7 @@ class Search:
             found = await self._from_bucket(None, None, is_last_resort=True)
         return synthesized_info(self._key) if isinstance(self.outcomes.get(Place.BUCKET), PlaceholderInfo) else found
 
-    async def home(self) -> FetchResult | None:
+    async def home(self) -> SourceOutcome:
         """Ask the version's home in each swarm, teams first.
 
         For metadata, the home sends the file. For a zip, it names peers that have it, or grants this node the lease
@@ -402,19 +399,19 @@ class Search:
             timeout=math.inf if self._is_zip else self.limits.max_home_timeout,
         )
 
-    async def _metadata_from_home(self, peers: PeerFetcher, contest: Contest) -> FetchResult | None:
+    async def _metadata_from_home(self, peers: PeerFetcher, contest: Contest) -> SourceOutcome:
         has_upstream = self._sources.upstream.state in (UpstreamState.UP, UpstreamState.UNKNOWN)
-        return await none_on_internal_error(peers.metadata(self._key, contest, has_upstream=has_upstream))
+        return await _from_peers(peers.metadata(self._key, contest, has_upstream=has_upstream))
 
     async def _hedge(
-        self, contest: Contest, download: Callable[[Spool | None], Awaitable[FetchResult | None]]
-    ) -> FetchResult | None:
+        self, contest: Contest, download: Callable[[Spool | None], Awaitable[SourceOutcome]]
+    ) -> SourceOutcome:
         """Get the file from the bucket or else with `download`, while peers are still trying."""
         log.debug("peers have used up their head start", file=str(self._key))
         contest.hedge_sink = spool = Spool(self._sources.store.temp) if self._is_zip else None
         return await self.bucket(spool) or await download(spool)
 
-    async def upstream(self, spool: Spool | None = None) -> FetchResult | None:
+    async def upstream(self, spool: Spool | None = None) -> SourceOutcome:
         """Download the file from the GOPROXY list, unless this search is already doing so or has failed to."""
         if Place.UPSTREAM in self.outcomes:
             return None
@@ -451,7 +448,7 @@ class Search:
             tasks.cancel_scope.cancel()
         return found
 
-    async def peer_download(self) -> FetchResult | None:
+    async def peer_download(self) -> SourceOutcome:
         """Wait briefly for a peer to start downloading a zip that this node's upstream failed to deliver.
 
         After one such wait has timed out, later searches skip it for a while, because one missing zip already fails
@@ -463,8 +460,9 @@ class Search:
         if started >= self._sources.last_wait_timeout + self.limits.outage_duration:
             while trio.current_time() < started + self.limits.peer_download_wait:
                 await trio.sleep(self.limits.peer_download_wait / 10)
-                with suppress(Unavailable):
-                    return await self._claim(peers, self._new_contest(peers))
+                outcome = await self._claim(peers, self._new_contest(peers))
+                if not isinstance(outcome, Unavailable):
+                    return outcome
             self._sources.last_wait_timeout = trio.current_time()
         return None
 
@@ -511,9 +509,12 @@ class Search:
 
     async def _download_under_lease(self, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
         """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
-        return await self.bucket(spool, incoming) or await self._download(None, spool, incoming)
+        outcome = await self.bucket(spool, incoming) or await self._download(None, spool, incoming)
+        if isinstance(outcome, SourceError):
+            raise outcome  # This ends the lease.
+        return outcome
 
-    async def _claim(self, peers: PeerFetcher, contest: Contest) -> FetchResult | None:
+    async def _claim(self, peers: PeerFetcher, contest: Contest) -> SourceOutcome:
         """Claim the zip in every swarm that has peers."""
         sources = self._sources
         chain = ClaimChain(
@@ -527,11 +528,11 @@ class Search:
             on_peer_source=partial(sources.block_check.start, self._key),
         )
         meshes = peers.directories(self._key.module.path)
-        return await none_on_internal_error(chain.run(meshes)) if meshes else None
+        return await _from_peers(chain.run(meshes)) if meshes else None
 
     async def _download(
         self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None
-    ) -> FetchResult:
+    ) -> FetchResult | SourceError:
         """Download the file from the upstream.
 
         A zip is written to `spool`, through `incoming` if peers are streaming it.
@@ -557,7 +558,7 @@ class Search:
             is_guess = self._h1 is None and not current_context().purpose.may_use_vcs and not has_waiting_client()
             if isinstance(error, PolicyRefusal) and not (is_guess or is_for_guest()):
                 await sources.block_check.record_refusal(key, error)
-            raise
+            return error
         sources.block_check.record_download(key)
         return result
 
@@ -571,6 +572,16 @@ class Search:
         if incoming is not None:
             incoming.finish()
         return await ingester.ingest_zip(self._key, spool.content(), source, h1)
+
+
+async def _from_peers(call: Awaitable[SourceOutcome]) -> SourceOutcome:
+    """Return the outcome of a fetch from peers. A bug that a peer's input triggers is logged, and counts as None."""
+    try:
+        with error_boundary("a download from peers", expected=P2pmodsError):
+            return await call
+    except SourceError as error:
+        return error
+    return None
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.race import Attempt, NoResult, race, race_outcomes
 from p2pmods.base.concurrency.request_context import fail_fast, is_command_offline, is_fail_fast, offline_command
 from p2pmods.base.concurrency.supervision import open_tasks
 
@@ -78,6 +78,27 @@ async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seco
     except (OSError, ValueError, NoResult) as error:
         found = type(error)
     assert (found, trio.current_time()) == (outcome, seconds)
+
+
+FIRST, SECOND = OSError("first"), OSError("second")
+OUTCOMES = {
+    "None is no result": ([after(1, None), after(1, "b")], "b", 2),
+    "no attempt has anything": ([after(1, None), after(1, None)], None, 2),
+    "failure starts the next at once": ([after(1, FIRST, 5), after(1, "b")], "b", 2),
+    "raised failure starts the next at once": ([after(1, OSError, 5), after(1, "b")], "b", 2),
+    "last failure is returned": ([after(9, FIRST, 2), after(1, SECOND), after(1, None)], FIRST, 10),
+    "final failure ends the race": ([after(3, FIRST, 2, final_errors=OSError), after(9, "b")], FIRST, 3),
+}
+
+
+@pytest.mark.parametrize(("attempts", "outcome", "seconds"), OUTCOMES.values(), ids=OUTCOMES)
+async def test_race_of_attempts_that_return_outcomes(autojump_clock, attempts, outcome, seconds):
+    assert (await race_outcomes(attempts, OSError), trio.current_time()) == (outcome, seconds)
+
+
+async def test_an_unexpected_error_is_not_an_outcome(autojump_clock):
+    with pytest.raises(KeyError):
+        await race_outcomes([after(1, KeyError), after(1, "b")], OSError)
 
 
 async def test_background_attempt_continues_after_losing(autojump_clock):

@@ -39,7 +39,7 @@ class Line:
     async def send(self, size, received=lambda _count: None):
         await trio.sleep(self.round_trip)
         if self.is_failing:
-            raise Unavailable("line", "down")
+            return Unavailable("line", "down")
         self.transfers += 1
         try:
             while size:
@@ -161,8 +161,9 @@ async def test_a_peer_that_has_recovered_gets_its_head_start_back(autojump_clock
 
 async def test_a_missing_file_waits_for_a_silent_peer_only_until_its_timeout(autojump_clock, nursery):
     async def hedge():
-        raise NotFound("upstream", "no such module")
+        return NotFound("upstream", "no such module")
 
     head_start = HeadStart(Tasks(nursery), HeadStartLimits(), float)
-    with client_waits(), trio.fail_after(0.5), pytest.raises(NotFound):
-        await head_start.run(Contest(link=LinkEstimate(1), timeout=0.3), trio.sleep_forever, hedge)
+    with client_waits(), trio.fail_after(0.5):
+        outcome = await head_start.run(Contest(link=LinkEstimate(1), timeout=0.3), trio.sleep_forever, hedge)
+    assert isinstance(outcome, NotFound)

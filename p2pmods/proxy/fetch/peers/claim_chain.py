@@ -23,12 +23,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.base.errors import PeerError, SourceError
+from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.errors import P2pmodsError, PeerError, SourceError
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, StreamFromFetcher
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import Holding
-from p2pmods.proxy.fetch.peers.client import HeldLease, none_on_internal_error, report_progress
+from p2pmods.proxy.fetch.peers.client import HeldLease, report_progress
 from p2pmods.sources.upstream.errors import PolicyRefusal
 
 if TYPE_CHECKING:
@@ -133,7 +134,8 @@ class ClaimChain:
                         )
                     else:
                         self.on_peer_source()
-                        result = await none_on_internal_error(self._receive(mesh, source, claim, buffer, earlier))
+                        with error_boundary("a download from peers", expected=P2pmodsError):
+                            result = await self._receive(mesh, source, claim, buffer, earlier)
                         if result is None:
                             raise PeerError("", "failed to process its response")
                         unused.pop_all()

@@ -20,10 +20,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.waiting_clients import needed_while
 from p2pmods.base.errors import (
-    P2pmodsError,
     PeerError,
     SourceError,
     StoreError,
@@ -46,7 +44,7 @@ from p2pmods.proxy.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.proxy.ingest.streaming_gate_lookups import ProviderRecordRequest, StreamProver
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.directory.zip_claim import ClaimDriver
@@ -505,14 +503,3 @@ def report_progress(leases: Sequence[HeldLease], size: int, visible_size: int, p
 
 def _may_ask(mesh: Mesh, path: str) -> bool:
     return not mesh.lookups.is_alone and mesh.policy.may_ask(path)
-
-
-async def none_on_internal_error(call: Awaitable[FetchResult | None]) -> FetchResult | None:
-    """Await a fetch from peers; log an unexpected exception and return None.
-
-    A peer's input may trigger a bug here, and that must not fail the build: the caller tries the next source.
-    P2pmodsError propagates.
-    """
-    with error_boundary("a download from peers", expected=P2pmodsError):
-        return await call
-    return None

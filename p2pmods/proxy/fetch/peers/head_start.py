@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from p2pmods.base.concurrency.race import Attempt, NoResult, race
+from p2pmods.base.concurrency.race import Attempt, race_outcomes
 from p2pmods.base.concurrency.waiting_clients import wait_for_client, waiting_client_check
 from p2pmods.base.errors import SourceError
 from p2pmods.sources.upstream.errors import PolicyRefusal
@@ -143,42 +143,38 @@ class HeadStart:
     async def run(
         self,
         contest: Contest,
-        peers: Callable[[], Awaitable[T | None]],
-        hedge: Callable[[], Awaitable[T | None]],
-    ) -> T | None:
+        peers: Callable[[], Awaitable[T | SourceError | None]],
+        hedge: Callable[[], Awaitable[T | SourceError | None]],
+    ) -> T | SourceError | None:
         """Return the result of `peers` or, if that is sooner, of `hedge`, which may be canceled and called again.
 
-        If neither has a result, raise the last SourceError or return None. A PolicyRefusal ends both.
+        If neither has a result, return the last SourceError or None. A PolicyRefusal ends both.
         """
         if trio.current_time() >= self._late_at + self._limits.delay_ttl:
             self._add_delay(-math.inf)
         waiting = trio.CancelScope()
 
-        async def from_peers() -> T:
-            found = None
+        async def from_peers() -> T | SourceError | None:
+            outcome = None
             try:
                 with contest._peers:
-                    found = await peers()
-                self._settle(contest, is_delivered=found is not None)
+                    outcome = await peers()
+                if not isinstance(outcome, SourceError):
+                    self._settle(contest, is_delivered=outcome is not None)
             finally:
                 if not contest._close():
                     waiting.cancel()
-            if found is None:
-                raise NoResult
-            return found
+            return outcome
 
-        async def from_upstream() -> T:
+        async def from_upstream() -> T | SourceError | None:
             with waiting:
-                if (found := await self._hedge_when_due(contest, hedge)) is not None:
-                    return found
-            raise NoResult
+                return await self._hedge_when_due(contest, hedge)
+            return None
 
         attempts = Attempt(from_upstream, 0, PolicyRefusal), Attempt(from_peers, final_errors=PolicyRefusal)
         self._contests.add(contest)
         try:
-            return await race(attempts, recoverable=SourceError)
-        except NoResult:
-            return None
+            return await race_outcomes(attempts, SourceError)
         finally:
             self._contests.remove(contest)
             self._count_bytes(contest)
@@ -197,15 +193,14 @@ class HeadStart:
             contest._peer_bytes_before_hedge = contest._peer_bytes
             try:
                 with trio.CancelScope() as contest._hedge:
-                    found = await hedge()
-                    if not contest._is_closed:
+                    outcome = await hedge()
+                    if isinstance(outcome, SourceError):
+                        contest._has_hedge_failed = True
+                    elif not contest._is_closed:
                         self._late_at = trio.current_time()
                         if contest._waited >= contest.timeout and not contest._has_been_in_room():
                             self._add_delay(math.inf)  # The command's next request must not wait again.
-                    return found
-            except SourceError:
-                contest._has_hedge_failed = True
-                raise
+                    return outcome
             finally:
                 self._count_bytes(contest)
                 contest._hedge = contest.hedge_sink = None
