@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.base.httpd.fast_path import FastPath, is_plain
-from p2pmods.base.httpd.message import CONTINUE, FileBody, HttpExchange, Request, closing_response
+from p2pmods.base.httpd.message import CONTINUE, FileBody, HttpExchange, Request, Response, closing_response
 from p2pmods.base.httpd.parser import RECEIVE_SIZE, Refusal, RequestParser
 from p2pmods.base.httpd.response_writer import send_all, send_response
 from p2pmods.base.httpd.socket_table import SocketAddress, SocketEndpoints
@@ -252,24 +252,23 @@ class Connection:
     async def _handle(self, request: Request) -> None:
         exchange = self.exchange = HttpExchange(request)
         started_at = time.monotonic()
+        self._stage = None
         try:
-            await self._respond(exchange)
+            with trio.CancelScope() as scope:
+                self._running_handler = scope, self._context.clock
+                response = await self._context.respond(request)
+            self._running_handler = None
+            if scope.cancelled_caught:  # the client disconnected
+                self._is_closing = True
+            else:
+                await self._send_response(exchange, response)
         finally:
+            self._running_handler = None
             self.exchange, exchange.duration = None, time.monotonic() - started_at
             self._context.on_exchange(exchange)
 
-    async def _respond(self, exchange: HttpExchange) -> None:
-        self._stage = None
-        request, response = exchange.request, None
-        with trio.CancelScope() as scope:
-            self._running_handler = scope, self._context.clock
-            try:
-                response = await self._context.respond(request)
-            finally:
-                self._running_handler = None
-        if response is None:  # the client disconnected
-            self._is_closing = True
-            return
+    async def _send_response(self, exchange: HttpExchange, response: Response) -> None:
+        request = exchange.request
         keep_alive = request.keep_alive and not (self._context.stopping or self.is_reserved)
         keep_alive &= request.http11 or not isinstance(response.body, AsyncIterator)
         self._is_closing = not keep_alive

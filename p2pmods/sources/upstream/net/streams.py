@@ -81,19 +81,20 @@ class TcpStream:
     async def receive(self, expected: int = 0) -> memoryview:
         if self._awaits_reply:  # It cannot have arrived yet.
             self._awaits_reply = False
-            return self._buffer[: await self._wait_and_receive()]
-        if expected > _MAX_TLS_RECORD and _HAS_LOW_WATER_MARK:
+        elif expected > _MAX_TLS_RECORD and _HAS_LOW_WATER_MARK:
             await self._wait_for_batch(min(expected, READ_SIZE))
             with suppress(BlockingIOError):
                 return self._buffer[: self._sock.recv_into(self._buffer)]
-        await trio.lowlevel.checkpoint_if_cancelled()
-        try:
-            count = self._sock.recv_into(self._buffer)
-        except BlockingIOError:
-            count = await self._wait_and_receive()
         else:
-            await trio.lowlevel.cancel_shielded_checkpoint()  # a fast sender must not starve other tasks
-        return self._buffer[:count]
+            await trio.lowlevel.checkpoint_if_cancelled()
+            with suppress(BlockingIOError):
+                count = self._sock.recv_into(self._buffer)
+                await trio.lowlevel.cancel_shielded_checkpoint()  # a fast sender must not starve other tasks
+                return self._buffer[:count]
+        while True:
+            await trio.lowlevel.wait_readable(self._sock)
+            with suppress(BlockingIOError):
+                return self._buffer[: self._sock.recv_into(self._buffer)]
 
     async def _wait_for_batch(self, size: int) -> None:
         """Wait until `size` bytes have arrived, the connection has ended or BATCH_TIMEOUT has passed."""
@@ -106,14 +107,6 @@ class TcpStream:
     def _set_low_water_mark(self, size: int) -> None:
         with suppress(OSError):  # Some sandboxes lack the option.
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
-
-    async def _wait_and_receive(self) -> int:
-        while True:
-            await trio.lowlevel.wait_readable(self._sock)
-            try:
-                return self._sock.recv_into(self._buffer)
-            except BlockingIOError:
-                continue
 
     async def send(self, data: bytes) -> None:
         self._awaits_reply = True

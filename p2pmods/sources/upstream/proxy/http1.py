@@ -174,15 +174,18 @@ class UpstreamConnection:
         return self._stream.is_quiet()
 
     async def send_request(self, request: bytes) -> ResponseHead:
-        """Send a complete request that has no body, and return the response head."""
+        """Send a complete request that has no body, and return the response head. A failure closes the connection."""
         self.close_parser()
         parser = self._parser = _Parser(is_head=request.startswith(b"HEAD "))
         try:
             await self._stream.send(request)
-        except OSError as error:  # includes ssl.SSLError
-            raise ConnectionLost from error
-        while parser.head is None:
-            await self._feed(parser)
+            while parser.head is None:
+                await self._feed(parser)
+        except BaseException as error:
+            self.close()
+            if isinstance(error, OSError):  # includes ssl.SSLError
+                raise ConnectionLost from error
+            raise
         return parser.head
 
     async def read(self) -> bytes:

@@ -106,32 +106,25 @@ class ConnectionPool:
         errors of `connect`.
         """
         if connection.is_new:
-            return await _send_or_close(connection, request)
+            return connection, await connection.send_request(request)
         started = trio.current_time()
 
-        async def on_idle() -> _Response | ConnectTimeout:
-            return await _send_or_close(connection, request)
+        async def on_idle() -> _Response:
+            return connection, await connection.send_request(request)
 
-        async def on_new() -> _Response | ConnectTimeout:
-            try:
-                async with host.hedge_limiter:
-                    response = await _send_or_close(await self.connect(url, watchdog), request)
-            except ConnectTimeout as timeout:
-                if is_fail_fast():
-                    return timeout  # neither connection has shown any sign of life
-                raise
-            if response[1].status in THROTTLING_STATUSES:  # this says nothing about the reused connection
-                response[0].close()
-                raise ConnectionLost(f"server returned HTTP {response[1].status}")
-            return response
+        async def on_new() -> _Response:
+            async with host.hedge_limiter:
+                new = await self.connect(url, watchdog)
+                head = await new.send_request(request)
+            if head.status in THROTTLING_STATUSES:  # this says nothing about the reused connection
+                new.close()
+                raise ConnectionLost(f"server returned HTTP {head.status}")
+            return new, head
 
-        first = await race(
-            [Attempt(on_idle, host.hedge_delay), Attempt(on_new)],
-            recoverable=Exception,
-            close=lambda result: None if isinstance(result, ConnectTimeout) else result[0].close(),
-        )
-        if isinstance(first, ConnectTimeout):
-            raise first
+        # After a ConnectTimeout, neither connection has shown any sign of life.
+        hedge = Attempt(on_new, final_errors=ConnectTimeout if is_fail_fast() else ())
+        attempts = Attempt(on_idle, host.hedge_delay), hedge
+        first = await race(attempts, recoverable=Exception, close=lambda response: response[0].close())
         host.update_hedge_delay(trio.current_time() - started, reused_won=first[0] is connection)
         return first
 
@@ -253,15 +246,6 @@ class ConnectionPool:
         return self._context
 
 
-async def _send_or_close(connection: UpstreamConnection, request: bytes) -> _Response:
-    """Send `request`, and return the connection and the response head. Close the connection on any error."""
-    try:
-        return connection, await connection.send_request(request)
-    except BaseException:
-        connection.close()
-        raise
-
-
 def _parse_proxy_url(via: str) -> tuple[str, Url]:
     """Return the scheme and the other parts of a web proxy's URL. Raises ValueError."""
     scheme, _, rest = via.partition("://")
@@ -286,13 +270,9 @@ async def _tunnel(stream: Stream, url: RequestUrl, authorization: bytes) -> None
     """Ask the web proxy to connect `stream` to `url`, with CONNECT. Raises ConnectFailed or ConnectionLost."""
     connection = UpstreamConnection(stream)
     target = url.authority.encode("ascii")
-    try:
-        head = await connection.send_request(
-            b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (target, target, authorization)
-        )
-        if not 200 <= head.status < 300:
-            raise ConnectFailed(f"the HTTP proxy rejected CONNECT with status {head.status}")
-    except BaseException:
+    request = b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (target, target, authorization)
+    head = await connection.send_request(request)
+    if not 200 <= head.status < 300:
         connection.close()
-        raise
+        raise ConnectFailed(f"the HTTP proxy rejected CONNECT with status {head.status}")
     connection.close_parser()
