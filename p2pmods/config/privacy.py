@@ -135,10 +135,11 @@ class Privacy:
         listen: Address | None = None,
         is_verified: Callable[[str], bool] = lambda _path: False,
     ) -> None:
-        """`listen` is the address to which a running node is bound.
+        """`sessions` returns the lists of the running commands. `listen` is the address of a running node.
 
         `is_verified` returns whether the cache has a verified version of a path. It may raise StoreError.
         """
+        self._sessions = sessions
         self._is_verified = is_verified
         self._go = go
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
@@ -167,8 +168,6 @@ class Privacy:
         self._public: set[str] = set()
         self._revealed_count = 0  # how many paths were hidden until they entered `_public`
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
-        # Returns the lists of the commands that are running.
-        self.sessions = sessions
         self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
     def serving(self, path: str, client_lists: Sequence[PrivateLists] | None) -> AbstractContextManager[None]:
@@ -227,7 +226,7 @@ class Privacy:
         if commands is None:
             # Work that a command has started can outlive it, so the last one that hid the path counts too.
             last = [lists for lists in self._history if lists.hides(path) and path not in self._requested][-1:]
-            commands = (*self.sessions(), *last)
+            commands = (*self._sessions(), *last)
         if (not is_trusted and any(lists.hides(path) for lists in reading.lists)) or any(
             lists.hides(path) and not self._upstream.client_permits(lists.goproxy, reading.readings[0], steps)
             for lists in commands
@@ -252,7 +251,7 @@ class Privacy:
         """
         commands = _decision_for(path).command_lists
         if commands is None:
-            commands = [lists.narrowed() for lists in self.sessions()]
+            commands = [lists.narrowed() for lists in self._sessions()]
         return is_toolchain(path) or not self._is_listed("no_sumdb", path, only=commands)
 
     def private_for_client(self, client_lists: Sequence[PrivateLists]) -> PathMatcher:
@@ -269,7 +268,7 @@ class Privacy:
         the work for a project with such a setting.
         """
         owner = self.shared.owner(path)
-        if owner is None or any(lists.is_explicit and lists.private.matches(path) for lists in self.sessions()):
+        if owner is None or any(lists.is_explicit and lists.private.matches(path) for lists in self._sessions()):
             return None
         return None if any(lists.is_explicit for lists in _decision_for(path).project_lists) else owner
 
@@ -282,7 +281,7 @@ class Privacy:
             return
         if not has_known_patterns and any(lists.narrowed().hides(path) for lists in hiding):
             return
-        if not any(lists.hides(path) for lists in (*self._current_node_lists(), *self.sessions())):
+        if not any(lists.hides(path) for lists in (*self._current_node_lists(), *self._sessions())):
             if len(self._requested) >= MAX_REQUESTED_PATHS:
                 self._requested = set()
             self._requested.add(path)
@@ -372,7 +371,9 @@ class Privacy:
             return any(getattr(lists, key).matches(path) for lists in only)
         if not any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path)):
             return False
-        return any(getattr(lists, key).matches(path) for lists in self.sessions()) or not self._is_released(key, path)
+        return any(getattr(lists, key).matches(path) for lists in self._sessions()) or not self._is_released(
+            key, path
+        )
 
     def _is_released(self, key: str, path: str) -> bool:
         """Return whether the latest settings that call `path` private leave it out of the list `key` on purpose.
@@ -394,7 +395,7 @@ class Privacy:
 
     def _client_lists_for(self, path: str) -> Iterable[PrivateLists]:
         """Return the commands' lists that restrict what the node does with `path` on its own initiative."""
-        commands = self.sessions() if path in self._requested else self._remembered
+        commands = self._sessions() if path in self._requested else self._remembered
         own = _decision_for(path).command_lists
         if own is not None:
             return (*own, *(lists.narrowed() for lists in commands))

@@ -95,12 +95,12 @@ def test_private_setting_overrides_go_settings(environ, tmp_path):
 
 
 def test_path_private_in_a_shell_stays_private_after_the_command_exits(environ):
-    privacy = make_privacy(environ, private="other.example")
-    privacy.sessions = lambda: [CORP]
+    running = [CORP]
+    privacy = make_privacy(environ, sessions=lambda: running, private="other.example")
     privacy.remember([CORP])
     privacy.record_request(PATH)  # The path is still private to a running command, whoever requests it.
     assert visible_to(privacy) == set()
-    privacy.sessions = tuple
+    running.clear()
     assert visible_to(privacy) == set()
     assert visible_to(make_privacy(environ)) == set(), "must survive a restart"
 
@@ -182,8 +182,8 @@ def test_command_reports_patterns_from_its_settings_and_environment(environ, tmp
 @pytest.mark.parametrize("seed", range(5))
 def test_a_request_is_forwarded_as_go_would_send_it_whatever_other_commands_have_set(environ, seed):
     rng = random.Random(seed)
-    privacy, running = make_privacy(environ), []
-    privacy.sessions = lambda: running
+    running = []
+    privacy = make_privacy(environ, sessions=lambda: running)
     for _ in range(60):
         values = ["", "", "none", "*", "git.corp.example", "other.example"]
         settings = {name: rng.choice(values) for name in ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")}
@@ -214,8 +214,7 @@ def test_a_command_cannot_lift_the_patterns_of_the_node_or_a_team(environ):
 
 
 def test_commands_share_a_download_only_if_it_may_use_the_same_sources(environ):
-    privacy = make_privacy(environ)
-    privacy.sessions = lambda: [CORP]
+    privacy = make_privacy(environ, sessions=lambda: [CORP])
     privacy.remember([CORP])
 
     def key(path, lists):

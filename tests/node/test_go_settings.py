@@ -32,6 +32,7 @@ class GoSettingsAndPrivacy:
 
     def __init__(self, directory):
         self.directory = directory
+        self.running = []  # the private lists of the running commands
         self.clock = ManualClock(100.0, step=0.001)
         (directory / "go.env").write_text(f"GOPROXY={DEFAULT},direct\n")
         self.environ = {"GOENV": str(directory / "env"), "GOROOT": str(directory), "PATH": ""}
@@ -50,7 +51,7 @@ class GoSettingsAndPrivacy:
     def start(self, **flags):
         go = GoSettings(self.environ, monotonic=self.clock)
         self.config = load_config(flags, self.environ, go.emulate_go_env)
-        self.privacy = Privacy(self.config, go)
+        self.privacy = Privacy(self.config, go, lambda: self.running)
 
     def recipient(self, path=SECRET.path):
         """Return where `path` is requested once the grace period has passed."""
@@ -159,7 +160,7 @@ def test_no_proxy_is_tied_to_the_first_upstream_without_a_setup(machine):
     machine.write(GOPROXY=CORP)
     machine.start(no_proxy="none")
     lists = [lists_from_go_env({"GOPRIVATE": "shell.example", "GONOPROXY": "none", "GOPROXY": CORP})]
-    machine.privacy.sessions = lambda: lists
+    machine.running = lists
     assert machine.recipient("shell.example/x") == CORP
     machine.write(GOPROXY=PUBLIC)
     assert machine.recipient() == machine.recipient("shell.example/x") == "refused"
@@ -180,10 +181,10 @@ def test_a_command_with_its_own_goproxy_keeps_its_private_paths_from_the_upstrea
     machine.start()
     for goproxy, recipient in ((f"{NODE}|{CORP}", "refused"), (f"{NODE}|{PUBLIC}", PUBLIC), (STRICT, PUBLIC)):
         lists = [lists_from_go_env({"GOPRIVATE": "shell.example", "GONOPROXY": "none", "GOPROXY": goproxy})]
-        machine.privacy.sessions = lambda lists=lists: lists
+        machine.running = lists
         machine.privacy.remember(lists)
         assert (machine.recipient("shell.example/x"), machine.recipient(WIDGET.path)) == (recipient, PUBLIC)
-        machine.privacy.sessions = tuple
+        machine.running = []
         assert machine.recipient("shell.example/x") == recipient, "its background work outlives it"
     assert "127.0.0.1" not in (machine.directory / "private.json").read_text()
 
@@ -199,9 +200,9 @@ def test_remembered_patterns_yield_to_a_later_gonoproxy(machine, gonoproxy, rest
     assert machine.recipient() == PUBLIC
     assert not machine.privacy.may_tell_peers(SECRET.path)
     assert not machine.privacy.may_ask_sumdb(SECRET.path)
-    machine.privacy.sessions = lambda: earlier
+    machine.running = earlier
     assert machine.recipient() == "direct", "a running command does not yield"
-    machine.privacy.sessions = tuple
+    machine.running = []
     machine.privacy.remember(earlier)
     assert machine.recipient() == "direct", "nor does a later one"
 
