@@ -410,11 +410,13 @@ class Privacy:
         replaces_lost_lists = lists is EVERYTHING
         if replaces_lost_lists or not lists.no_sumdb.matches(path):
             return False
-        is_broad = lists.no_sumdb.text != lists.narrowed().no_sumdb.text
         with suppress(StoreError):
-            if is_broad and path not in self._public and self._is_verified(path):
+            if path not in self._public and self._has_broad_patterns() and self._is_verified(path):
                 self._record_public(path)
         return path in self._public
+
+    def _has_broad_patterns(self) -> bool:
+        return any(lists.no_sumdb.text != lists.narrowed().no_sumdb.text for lists in self._remembered)
 
     def _record_public(self, path: str) -> None:
         if path not in self._public and len(self._public) < MAX_PUBLIC_PATHS:
@@ -463,7 +465,7 @@ def current_decision() -> PrivacyDecision:
 def _decision_for(path: str) -> PrivacyDecision:
     """Return the current decision if it is about `path` or a path below it."""
     decision = current_decision()
-    return decision if f"{decision.path}/".startswith(f"{path}/") else _NO_PATTERNS
+    return decision if decision.path and f"{decision.path}/".startswith(f"{path}/") else _NO_PATTERNS
 
 
 def _applying(decision: PrivacyDecision) -> AbstractContextManager[None]:

@@ -1,6 +1,6 @@
 """The report of `p2pmods status`.
 
-To add a field, declare it here, fill it in, and print it in `cli/commands/health/status.py`. A field that describes
+To add a field, declare it here, fill it in, and print it in `cli/report/status_summary.py`. A field that describes
 the running node is filled in by `node/status.py`. One that can be read from the data directory, even when no
 node is running, is filled in by `node/control/store_reports.py`.
 """
