@@ -103,7 +103,7 @@ class PrivacyDecision(NamedTuple):
     path: str = ""
     command_lists: Sequence[PrivateLists] | None = None
     project_lists: Sequence[PrivateLists] = ()
-    sharing_key: object = None  # where the path may be sent, or None if that is the same as for any client
+    sharing_key: object = None  # where a command may send the path, if that differs from other clients
     is_allowed: bool = True  # see `Privacy.for_project`
 
 
@@ -166,7 +166,8 @@ class Privacy:
         self._write_lock = threading.Lock()
         self._requested: set[str] = set()
         self._public: set[str] = set()
-        self._revealed_count = 0  # how many paths were hidden until they entered `_public`
+        self._not_exempt: set[str] = set()  # the paths that have been hidden because they were not in `_public`
+        self._revealed_count = 0  # how many of those have entered `_public` since
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
@@ -185,8 +186,8 @@ class Privacy:
     def for_project(self, project_lists: Iterable[PrivateLists], path: str) -> PrivacyDecision:
         """Return the decision for background work on `path` on behalf of a project that has `project_lists`.
 
-        A command in another project may have overruled those lists. The work is then not allowed, because its files
-        would be verified and shared after it has ended.
+        A command in another project may have overruled those lists. The work is then not allowed, because the node
+        would later verify and share the downloaded files as public ones.
         """
         hiding = tuple(lists for lists in project_lists if lists.hides(path))
         if not hiding:
@@ -199,8 +200,9 @@ class Privacy:
 
         A team's policy cannot change that without the user's consent.
         """
-        own = _decision_for(path).command_lists
-        return not self._hides(self._client_lists_for(path) if own is None else own, path)
+        decision = _decision_for(path)
+        commands = self._client_lists_for(path) if decision.command_lists is None else decision.command_lists
+        return not self._hides(chain(decision.project_lists, commands), path)
 
     def may_tell_peers(self, path: str) -> bool:
         """Return whether `path` counts as public and no team's policy hides it, so that anyone may learn it.
@@ -413,6 +415,8 @@ class Privacy:
         with suppress(StoreError):
             if path not in self._public and self._has_broad_patterns() and self._is_verified(path):
                 self._record_public(path)
+        if path not in self._public and len(self._not_exempt) < MAX_PUBLIC_PATHS:
+            self._not_exempt.add(path)
         return path in self._public
 
     def _has_broad_patterns(self) -> bool:
@@ -421,7 +425,7 @@ class Privacy:
     def _record_public(self, path: str) -> None:
         if path not in self._public and len(self._public) < MAX_PUBLIC_PATHS:
             self._public.add(path)
-            if path not in self._requested and any(lists.hides(path) for lists in self._remembered):
+            if path in self._not_exempt:
                 self._revealed_count += 1
 
     def _current_node_lists(self) -> tuple[PrivateLists, ...]:

@@ -247,6 +247,13 @@ def test_a_broad_pattern_hides_a_path_until_the_index_shows_that_it_is_verified(
     assert privacy.state != before
 
 
+def test_a_path_that_was_never_hidden_causes_no_new_scan_of_the_cache(environ):
+    privacy = make_privacy(environ, is_verified=lambda _path: True)
+    privacy.remember([lists_from_go_env({"GONOSUMDB": "*"})])
+    before = privacy.state
+    assert (visible_to(privacy), privacy.state) == (EVERYBODY, before)
+
+
 def test_ordinary_patterns_cause_no_query_of_the_index(environ):
     privacy = make_privacy(environ, is_verified=pytest.fail)
     privacy.remember([lists_from_go_env({"GOPRIVATE": "git.corp.example,*.corp.example"})])
@@ -273,6 +280,7 @@ def test_background_work_sends_a_path_only_where_go_would_send_it_in_that_projec
         for earlier, lists, forbidden in requests:
             with earlier.applied():
                 assert visible_to(privacy) == otherwise - forbidden
+                assert not (forbidden and privacy.counts_as_public(PATH)), "the bucket would see it"
             assert privacy.for_project(lists, PATH).is_allowed == otherwise.isdisjoint(forbidden)
 
 

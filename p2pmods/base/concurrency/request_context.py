@@ -6,7 +6,7 @@ Instead of being passed through every call, they are kept in one immutable objec
 copies into each new task and worker thread.
 
 The HTTP API sets the context once per request, with `waiters.client_waits`. Code further down can override one field
-for a block, for example with `fail_fast`. Background work runs in the default context.
+for a block, for example with `fail_fast`. Background work starts in the default context.
 
 Work that is shared between requests runs in the context of the request that started it. So two requests may share
 work only if their contexts cannot lead to different results, and `RequestContext.sharing_key` defines when that is.

@@ -104,6 +104,7 @@ class Keeper:
         self._is_online = is_online
         self._was_online = True
         self._limits = limits
+        self._overruled_count = 0  # the files that were no longer allowed in their turn; each causes a new plan
         self._attempts: dict[FileKey, _Attempts] = {}
         self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
 
@@ -179,7 +180,7 @@ class Keeper:
                 tasks.start_soon(work)
 
     def _wishes(self) -> object:
-        return self._projects.version, self._extras.used_files.version
+        return self._projects.version, self._extras.used_files.version, self._overruled_count
 
     def _is_limited(self) -> bool:
         return any(size <= 0 for size in self._allowance.values())
@@ -248,7 +249,10 @@ class Keeper:
             self.problem = problem
         # Decide again, because a command may have overruled the project's patterns during the wait.
         privacy = self._privacy.for_project(missing[key].privacy.project_lists, key.module.path)
-        if problem is not None or not is_wanted() or not privacy.is_allowed:
+        if not privacy.is_allowed:
+            self._overruled_count += 1
+            return
+        if problem is not None or not is_wanted():
             return
         request = FetchRequest(key, missing[key].h1 or None, purpose=FetchPurpose.BACKGROUND, privacy=privacy)
         is_temporary = True

@@ -3,7 +3,7 @@
 A file that is not in the store may be in Go's module cache, on a peer or at the upstream. The cheapest source should
 win, but any of them may be slow or gone, and a stalled build is worse than a duplicate download.
 
-The order is therefore written as the tables below, each a generator of attempts for a `race`. An attempt starts
+The order is therefore written as the tables below, each a generator of attempts for a race. An attempt starts
 when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
 
 1. `local_sources` come first, because they need no network.

@@ -22,7 +22,7 @@ class FetchRequest:
     for it. A file with a different hash is returned only if it is verified, or if no source has the matching one.
 
     `privacy` defaults to the decision for the client that is being served; see `Privacy.serving`. Background work
-    gets its decision from `Privacy.for_project`.
+    for a project gets its decision from `Privacy.for_project`.
     """
 
     key: FileKey
