@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from p2pmods.base.system.programs import (
-    invocation,  # The build can import the package only while it loads this module.
+    run_captured,  # The build can import the package only while it loads this module.
 )
 
 LAST_RELEASE: Final = "0.1"  # for sources in which its tag is not visible, such as a shallow clone
@@ -104,14 +104,8 @@ def _run_git(root: Path, *arguments: str) -> str:
     # Inside a Git hook, GIT_* variables describe another repository.
     environ = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     with suppress(OSError, subprocess.SubprocessError):
-        done = subprocess.run(
-            invocation(["git", f"--git-dir={root / '.git'}", *arguments], environ),
-            env=environ,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=GIT_TIMEOUT,
-            check=True,
-        )
+        done = run_captured(["git", f"--git-dir={root / '.git'}", *arguments], environ, timeout=GIT_TIMEOUT)
+        done.check_returncode()
         return done.stdout.decode("ascii", "replace").strip()
     return ""
 

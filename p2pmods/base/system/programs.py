@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from subprocess import CompletedProcess
 
 EXE: Final = ".exe" if sys.platform == "win32" else ""
 _SCRIPTS: Final = (".bat", ".cmd") if EXE else ()
@@ -78,6 +79,23 @@ def invocation(command: Sequence[str | Path], environ: Mapping[str, str]) -> lis
         return [program, *arguments]
     words = " ".join(_quote_for_cmd(word, environ) for word in (str(Path(program).absolute()), *arguments))
     return f'"{windows_program("cmd")}" /d /v:off /s /c "{words}"'
+
+
+def run_captured(
+    command: Sequence[str | Path], environ: Mapping[str, str], *, cwd: Path | str | None = None, timeout: float
+) -> CompletedProcess[bytes]:
+    """Run `command` without input, and return its exit status and output. Raises OSError and TimeoutExpired."""
+    import subprocess  # Imported late, so that commands that run no program start quickly.
+
+    return subprocess.run(
+        invocation(command, environ),
+        cwd=cwd,
+        env=dict(environ),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        timeout=timeout,
+        check=False,
+    )
 
 
 def windows_program(name: str) -> str:

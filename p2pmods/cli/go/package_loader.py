@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion, UserError, printable
-from p2pmods.base.system.programs import invocation
+from p2pmods.base.system.programs import run_captured
 from p2pmods.go.gocmd.arguments import split_flag, split_goflags
 from p2pmods.go.gocmd.project import absolute_go_work, is_vendored, used_directories
 from p2pmods.go.gocmd.toolchain_selection import local_go, newest
@@ -277,15 +277,7 @@ class GoLoader:
     ) -> subprocess.CompletedProcess[bytes]:
         environ = {**self._environ, **changes, "PWD": str(directory.absolute())}
         try:
-            return subprocess.run(
-                invocation([self._go, *arguments], environ),
-                cwd=directory,
-                env=environ,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                timeout=GO_TIMEOUT,
-                check=False,
-            )
+            return run_captured([self._go, *arguments], environ, cwd=directory, timeout=GO_TIMEOUT)
         except subprocess.TimeoutExpired as error:
             raise UserError(f"`go {arguments[0]}` timed out after {GO_TIMEOUT:.0f} s") from error
         except OSError as error:

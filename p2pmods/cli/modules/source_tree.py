@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Final, Protocol
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.system.files import open_for_reading
-from p2pmods.base.system.programs import invocation
+from p2pmods.base.system.programs import invocation, run_captured
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import plural
 from p2pmods.go.gomod.paths import split_path_version
@@ -245,15 +245,7 @@ class GitTree:
     def _git(self, *arguments: str) -> bytes:
         """Run `git` and return its output. Raises UserError with Git's error message."""
         try:
-            result = subprocess.run(
-                invocation(["git", *arguments], os.environ),
-                cwd=self._directory,
-                env=_environment(),
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                timeout=GIT_TIMEOUT,
-                check=False,
-            )
+            result = run_captured(["git", *arguments], _environment(), cwd=self._directory, timeout=GIT_TIMEOUT)
         except FileNotFoundError as error:
             raise UserError(
                 f"cannot read the Git repository of {self._directory}: `git` command not found"

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
-from p2pmods.base.system.programs import EXE, invocation, look_path
+from p2pmods.base.system.programs import EXE, look_path, run_captured
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -106,15 +106,7 @@ def run_go(go: Path, arguments: Sequence[str], environ: Mapping[str, str], *, ti
         directory = go.anchor
     shown = " ".join(["go", *(argument.partition("=")[0] for argument in arguments)])  # A value may be a secret.
     try:
-        process = subprocess.run(
-            invocation([go, *arguments], environ),
-            cwd=directory,
-            env={**environ, "GOTOOLCHAIN": "local"},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=timeout,
-            check=False,
-        )
+        process = run_captured([go, *arguments], {**environ, "GOTOOLCHAIN": "local"}, cwd=directory, timeout=timeout)
     except subprocess.TimeoutExpired as error:
         raise UserError(f"`{shown}` ({go}) timed out after {timeout:g} s") from error
     except OSError as error:

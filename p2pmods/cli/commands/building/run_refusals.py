@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import P2pmodsError, UserError, printable
-from p2pmods.base.system.programs import invocation
+from p2pmods.base.system.programs import run_captured
 from p2pmods.cli.go.refused_versions import GoModuleCache, ask_refusals, by_module
 from p2pmods.cli.terminal.output import FailureLine, plural
 from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_version
@@ -154,14 +154,11 @@ class RefusalGuard:
         flags += [f"-{flag}" for flag in _TAG_FLAGS if self._go.is_set(flag)]
         environ = {**self._environ, **self.variables, **({"GONOPROXY": "none"} if self._unrouted else {})}
         with suppress(OSError, subprocess.TimeoutExpired):
-            result = subprocess.run(
-                invocation([str(Path(program).absolute()), name, *flags, *arguments], environ),
+            result = run_captured(
+                [str(Path(program).absolute()), name, *flags, *arguments],
+                environ,
                 cwd=self._go.directory,
-                env=environ,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
                 timeout=GO_TIMEOUT,
-                check=False,
             )
             return (result.stdout if name == "list" else result.stderr).decode("utf-8", "replace")
         return ""

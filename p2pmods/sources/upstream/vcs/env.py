@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.system.programs import invocation
+from p2pmods.base.system.programs import run_captured
 from p2pmods.go.gocmd.run_go import find_go, read_go_env
 from p2pmods.go.gocmd.settings import GoSettings
 
@@ -146,15 +146,7 @@ def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], .
     """
     command = ["git", "config", "--null", "--type=path", "--get-regexp", "^http[.]"]
     try:
-        done = subprocess.run(
-            invocation(command, environ),
-            cwd=Path.home(),
-            env=dict(environ),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=GIT_CONFIG_TIMEOUT,
-            check=False,
-        )
+        done = run_captured(command, environ, cwd=Path.home(), timeout=GIT_CONFIG_TIMEOUT)
     except (OSError, RuntimeError, subprocess.SubprocessError):
         return ()
     pairs = (line.partition("\n") for line in done.stdout[:MAX_GIT_CONFIG].decode("utf-8", "replace").split("\0"))

@@ -28,7 +28,7 @@ import trio
 
 from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.subprocesses import wait_for_output
-from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS, invocation
+from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS, run_captured
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool
@@ -265,15 +265,7 @@ class RouteFinder:
     def _output(self, process: psutil.Process, *command: str) -> str:
         """Return what a command prints about the configuration, in the working directory of `process`."""
         if command not in self._outputs:
-            done = subprocess.run(
-                invocation(command, self._environ),
-                cwd=process.cwd(),
-                env=dict(self._environ),
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                timeout=CONFIG_TIMEOUT,
-                check=False,
-            )
+            done = run_captured(command, self._environ, cwd=process.cwd(), timeout=CONFIG_TIMEOUT)
             self._outputs[command] = os.fsdecode(done.stdout[:MAX_GIT_CONFIG]).strip()
         return self._outputs[command]
 
