@@ -130,7 +130,7 @@ class Committer:
 
     def _install(self, verified: VerifiedFile, content: Content) -> StoredFile:
         target = self._core.layout.file(verified.key)
-        try:
+        with fs.as_store_error("commit", target):
             fs.make_directories(self._core.layout.modules, target.parent)
             match content:
                 case TempFile():
@@ -140,8 +140,6 @@ class Committer:
                 case Path():
                     self._install_external(verified, content, target)
             status = self._sync_directory_entry(target)
-        except OSError as error:
-            raise fs.store_error("commit", target, error) from error
         stored = stored_file(verified, target, status)
         if isinstance(content, Path):
             self._core.refresh_module_cache_fingerprint(content, stored)

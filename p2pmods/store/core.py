@@ -118,10 +118,8 @@ class StoreCore:
         """Copy marks that only the audit log has into the index. Raises StoreError."""
         if not self.layout.index_is_behind.exists():
             return
-        try:
+        with fs.as_store_error("read", self.layout.audit):
             marks = recovery.marks_in_log(self.layout)
-        except OSError as error:
-            raise fs.store_error("read", self.layout.audit, error) from error
         try:
             for mark in marks:
                 if mark not in self.marks.lookup(mark.module):

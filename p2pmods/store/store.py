@@ -603,10 +603,8 @@ class Store:
         Returns None if `evidence/` is full. Blocks. Raises StoreError.
         """
         core = self._core
-        try:
+        with fs.as_store_error("save evidence in", core.layout.evidence):
             return self._evidence.save(key, details, blobs, core.clock())
-        except OSError as error:
-            raise fs.store_error("save evidence in", core.layout.evidence, error) from error
 
     def read_evidence(self, name: str) -> bytes | None:
         """Return the file `name` under `evidence/`, or None if it is missing or exceeds MAX_EVIDENCE_READ_SIZE."""

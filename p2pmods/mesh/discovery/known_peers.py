@@ -72,11 +72,9 @@ class KnownPeers:
     def write(self, members: Iterable[KnownPeer]) -> None:
         """Replace the saved peers with the first MAX_MEMBERS of `members`. Raise StoreError on failure."""
         data = encode_part(_KnownPeersFile(tuple(members)[:MAX_MEMBERS]))
-        try:
+        with fs.as_store_error("write", self.path):
             fs.make_directories(self._layout.data, self.path.parent)
             fs.write_atomic(self.path, data, scratch=self._layout.tmp, is_synced=False)
-        except OSError as error:
-            raise fs.store_error("write", self.path, error) from error
 
 
 def save_or_log(remembered: KnownPeers, members: Iterable[KnownPeer]) -> None:

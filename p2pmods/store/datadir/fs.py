@@ -10,7 +10,7 @@ import os
 import shutil
 import stat
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
@@ -64,6 +64,15 @@ def store_error(action: str, path: Path, error: OSError) -> StoreError:
     """Return a StoreError with the one-line message "cannot ACTION PATH: CAUSE"."""
     cause = _CAUSES.get(error.errno or 0) or error.strerror or str(error)
     return StoreError(f"cannot {action} {printable(str(path))}: {cause}")
+
+
+@contextmanager
+def as_store_error(action: str, path: Path) -> Iterator[None]:
+    """Convert an OSError in the block with `store_error`."""
+    try:
+        yield
+    except OSError as error:
+        raise store_error(action, path, error) from error
 
 
 def fingerprint(status: os.stat_result) -> str:

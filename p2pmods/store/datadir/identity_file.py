@@ -52,11 +52,9 @@ def saved_node_id(data: Path) -> str | None:
 def replace(data: Path, seed: bytes) -> Ed25519PrivateKey:
     """Replace the key file with a new key made from `seed` (32 random bytes). Raises StoreError."""
     path = data / FILE_NAME
-    try:
+    with fs.as_store_error("write", path):
         fs.write_atomic(path, format_key(seed))
         return _read(path)
-    except OSError as error:
-        raise fs.store_error("write", path, error) from error
 
 
 def _read(path: Path) -> Ed25519PrivateKey:

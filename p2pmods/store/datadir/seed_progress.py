@@ -49,10 +49,8 @@ class SeedFile:
         """Replace the file. Blocks. Raises StoreError."""
         items = [[key.module.path, key.module.version, key.kind.value, since] for key, since in waiting]
         data = json.dumps({"copied": copied, "waiting": items}, separators=(",", ":")).encode()
-        try:
+        with fs.as_store_error("write", self.path):
             fs.write_atomic(self.path, data, scratch=self._layout.tmp, is_synced=False)
-        except OSError as error:
-            raise fs.store_error("write", self.path, error) from error
 
 
 def _parse(document: Any) -> tuple[int, list[Entry]]:

@@ -87,10 +87,8 @@ class TempFile:
     def truncate(self, size: int) -> None:
         """Truncate the file to `size` bytes if it is longer. Raises StoreError."""
         if size < self.size:
-            try:
+            with fs.as_store_error("truncate", self.path):
                 os.ftruncate(self._descriptor, size)
-            except OSError as error:
-                raise fs.store_error("truncate", self.path, error) from error
             self.size, self.synced = size, False
 
     def restart(self) -> None:
@@ -123,10 +121,8 @@ class TempFile:
         """Read `length` bytes at `offset`, or fewer at the end of the file. Raises StoreError."""
         if self._closed:
             raise StoreError(f"{self.path} is already closed")
-        try:
+        with fs.as_store_error("read", self.path):
             return fs.pread(self._descriptor, offset, length)
-        except OSError as error:
-            raise fs.store_error("read", self.path, error) from error
 
     def sync(self) -> None:
         """Flush the file to disk before it is verified. Does nothing for a spilled file.
@@ -153,17 +149,13 @@ class TempFile:
         """
         if self._closed:  # The descriptor number may have been reused.
             raise StoreError(f"{self.path} is already closed")
-        try:
+        with fs.as_store_error("open", self.path):
             return os.dup(self._descriptor)
-        except OSError as error:
-            raise fs.store_error("open", self.path, error) from error
 
     def check_identity(self) -> None:
         """Raise StoreError unless `path` still refers to the open file and has the length that was written."""
-        try:
+        with fs.as_store_error("stat", self.path):
             opened, named = os.fstat(self._descriptor), os.lstat(self.path)
-        except OSError as error:
-            raise fs.store_error("stat", self.path, error) from error
         if (opened.st_ino, opened.st_dev) != (named.st_ino, named.st_dev) or opened.st_size != self.size:
             raise StoreError(f"{self.path} was modified by another process during the download")
 

@@ -406,10 +406,8 @@ class Database:
         _check_header(self._path)
         # Check for write access first. SQLite would silently fall back to read-only, and create -wal and -shm files
         # that cannot be written later.
-        try:
+        with fs.as_store_error("write the index", self._path):
             os.close(os.open(self._path, os.O_RDWR | getattr(os, "O_NONBLOCK", 0)))
-        except OSError as error:
-            raise fs.store_error("write the index", self._path, error) from error
         writer = self._connect(busy_timeout)
         try:
             _check_database(writer, self._path)
