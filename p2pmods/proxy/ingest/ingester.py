@@ -126,13 +126,13 @@ class Ingester:
 
     async def ingest_metadata(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> FetchResult:
         """Verify and store an `.info` or `.mod`. `h1` is its hash in the requesting command's go.sum, if known."""
-        return await self._admit_and_commit(self._check_metadata(key, data, source), source, data, h1)
+        return await self.ingest_checked(self._check_metadata(key, data, source), data, source, h1)
 
     async def ingest_zip(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
     ) -> FetchResult:
         """Verify and store a zip. `h1` is its hash in the requesting command's go.sum, if known."""
-        return await self._admit_and_commit(await self._check_zip(key, content, source), source, content, h1)
+        return await self.ingest_checked(await self._check_zip(key, content, source), content, source, h1)
 
     async def ingest_pinned(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
@@ -156,12 +156,6 @@ class Ingester:
         Pass the result to `ingest_checked`. Raises ZipRefused and StoreError.
         """
         return await trio.to_thread.run_sync(_check_received, key, content, True, limiter=self._hashing_limiter)
-
-    async def ingest_checked(
-        self, checked: CheckedFile, content: TempFile | bytes, source: Source, h1: str | None = None
-    ) -> FetchResult:
-        """Verify and store a file whose hashes have already been computed. `h1` is as for `ingest_zip`."""
-        return await self._admit_and_commit(checked, source, content, h1)
 
     async def save_pinned(self, verified: VerifiedFile, content: TempFile | bytes) -> FetchResult:
         """Store the result of `admit_pinned`. Takes ownership of a TempFile."""
@@ -224,7 +218,7 @@ class Ingester:
             raise self._record_rejection(key, source, error) from error
         except OSError as error:
             raise Unavailable(source.id, f"read failed: {error.strerror}") from error
-        return await self._admit_and_commit(checked, source, path)
+        return await self.ingest_checked(checked, path, source)
 
     def from_store(self, stored: StoredFile, source: SourceKind = SourceKind.STORE) -> FetchResult:
         """Return a stored file as a FetchResult.
@@ -240,9 +234,10 @@ class Ingester:
             stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, body, opener
         )
 
-    async def _admit_and_commit(
-        self, checked: CheckedFile, source: Source, content: Content, h1: str | None = None
+    async def ingest_checked(
+        self, checked: CheckedFile, content: Content, source: Source, h1: str | None = None
     ) -> FetchResult:
+        """Verify and store a file whose hashes have already been computed. `h1` is as for `ingest_zip`."""
         key = checked.key
         if is_for_guest() and source.kind is not SourceKind.MODULE_CACHE:
             source = replace(source, is_for_guest=True)

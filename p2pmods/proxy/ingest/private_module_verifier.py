@@ -106,7 +106,7 @@ class ManifestVerifier:
         `with_copies`, the manifests of copies count too.
         """
         stored = self._files.read(key.module)
-        first = stored if stored is not None and self._is_trusted(stored) else None
+        first = stored if stored is not None and self._signers.accepts(stored) else None
         trusted = self._trusted_hashes(key, [] if first is None else [first])
         if not trusted:
             received = await self._query_teammates(mesh, key, is_requested, with_copies=with_copies)
@@ -132,7 +132,9 @@ class ManifestVerifier:
         """
         first = self._first_trusted(key.module)
         known = [*([] if first is None else [first]), *self._replies.get(key, ())]
-        matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._is_trusted(signed)]
+        matching = [
+            signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._signers.accepts(signed)
+        ]
         if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
             await self._store_best(key.module, matching)
             self._replies.pop(key, None)
@@ -146,7 +148,7 @@ class ManifestVerifier:
         if kept is not None and kept.manifest.h1(key.kind) == h1:
             return
         replies = await self._query_teammates(mesh, key, report_conflicts=False, with_copies=True)
-        trusted = list(filter(self._is_trusted, replies))
+        trusted = list(filter(self._signers.accepts, replies))
         if any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(trusted, 2)):
             await trio.to_thread.run_sync(self._copies.remove, key.module)
         elif matching := [signed for signed in trusted if signed.manifest.h1(key.kind) == h1]:
@@ -155,7 +157,7 @@ class ManifestVerifier:
     async def accept_copy(self, key: FileKey, h1: str) -> None:
         """Accept the manifest that was kept with a copy, because a build whose go.sum lists `h1` is using it."""
         kept = self._copies.read(key.module) if self._copies.has(key.module) else None
-        if kept is None or kept.manifest.h1(key.kind) != h1 or not self._is_trusted(kept):
+        if kept is None or kept.manifest.h1(key.kind) != h1 or not self._signers.accepts(kept):
             return
         accepted = self._files.read(key.module)
         if accepted is not None and accepted.manifest.h1(key.kind) is not None:
@@ -222,7 +224,7 @@ class ManifestVerifier:
             if stored.manifest == signed.manifest:
                 signed = signed.merge_signatures(stored, self._signers)
             elif (
-                self._is_trusted(stored)
+                self._signers.accepts(stored)
                 and stored.manifest.zip_h1
                 and not stored.manifest.contradicts(signed.manifest)
             ):
@@ -242,7 +244,7 @@ class ManifestVerifier:
         first = self._first_trusted(module)
         if (
             not self._signers.allowed
-            or not self._is_trusted(manifest)
+            or not self._signers.accepts(manifest)
             or not await self._is_consistent(manifest, first)
         ):
             return False
@@ -256,7 +258,7 @@ class ManifestVerifier:
     async def report_conflict(self, first: SignedManifest, second: SignedManifest) -> bool:
         """Raise an alarm if two trusted manifests conflict. Return whether a new alarm was raised."""
         if not first.manifest.contradicts(second.manifest) or not (
-            self._is_trusted(first) and self._is_trusted(second)
+            self._signers.accepts(first) and self._signers.accepts(second)
         ):
             return False
         return await trio.to_thread.run_sync(self._alarms.manifest_conflict, first, second)
@@ -265,16 +267,13 @@ class ManifestVerifier:
         """Return whether this node is among the signers of `manifest`."""
         return self._signers.local_id in manifest.signatures
 
-    def _is_trusted(self, manifest: SignedManifest) -> bool:
-        return self._signers.accepts(manifest)
-
     def _describe_signers(self, manifest: SignedManifest) -> str:
         return "this node" if self.is_own(manifest) else _short_ids(manifest.signatures)
 
     def _first_trusted(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the manifest that this node accepted first, if it is still trusted under the current settings."""
         stored = self._files.read(module)
-        return stored if stored is not None and self._is_trusted(stored) else None
+        return stored if stored is not None and self._signers.accepts(stored) else None
 
     async def _is_consistent(
         self, manifest: SignedManifest, first: SignedManifest | None, skip_kind: FileKind | None = None
@@ -290,7 +289,7 @@ class ManifestVerifier:
             key, signed_h1 = FileKey(manifest.manifest.module, kind), manifest.manifest.h1(kind)
             local = None if signed_h1 is None else self.local_hash(key)
             if local is not None and local[0] != signed_h1:
-                if self._is_trusted(manifest):
+                if self._signers.accepts(manifest):
                     await trio.to_thread.run_sync(self._alarms.manifest_mismatch, manifest, key, *local)
                 return False
         return True
@@ -355,7 +354,7 @@ class ManifestVerifier:
             same = manifests.get(signed.manifest)
             manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)
             is_placeholder = reply.info == synthesized_info(module)
-            if module not in self._infos or (self._is_trusted(signed) and not is_placeholder):
+            if module not in self._infos or (self._signers.accepts(signed) and not is_placeholder):
                 self._infos[module] = node, reply.info
             return bool(self._trusted_hashes(key, manifests.values()))
 
