@@ -131,13 +131,11 @@ class Upstream:
         client: ProxyClient,
         vcs: VersionControl | None,
         reachability: HostReachability,
-        clock: Callable[[], float] = time.time,
     ) -> None:
         self._privacy = privacy
         self._client = client
         self._vcs = vcs
         self.reachability = reachability
-        self._clock = clock
         self._degraded_until = -math.inf
         # The trio time at which each recent download ended, or infinity while it is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
@@ -324,7 +322,7 @@ class Upstream:
         last_success = self._client.last_success
         if last_success is None or self.reachability.is_captive(now=now):
             return UpstreamState.UNKNOWN
-        return UpstreamState.UP if 0 <= self._clock() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
+        return UpstreamState.UP if 0 <= time.time() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
 
     def link(self, path: str) -> LinkEstimate:
         """Return the estimates for the first proxy of module `path`, or the defaults if there are none."""
@@ -447,8 +445,8 @@ class Upstream:
     def _source(self, step: ProxyStep | None) -> Source:
         """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
         if step is None:
-            return Source(SourceKind.VCS, _VCS, self._clock())
-        return Source(SourceKind.UPSTREAM, step.redacted, self._clock())
+            return Source(SourceKind.VCS, _VCS, time.time())
+        return Source(SourceKind.UPSTREAM, step.redacted, time.time())
 
     async def _get(
         self,
