@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from functools import lru_cache
 from typing import Final, NamedTuple
+
+from p2pmods.base.util.addresses import parse_ip
 
 MAX_URL: Final = 4096
 
@@ -68,7 +69,5 @@ def _is_host(host: str) -> bool:
         return False
     if not found["name"].startswith("["):
         return True
-    try:
-        return ipaddress.ip_address(found["name"][1:-1]).version == 6
-    except ValueError:
-        return False
+    address = parse_ip(found["name"][1:-1])
+    return address is not None and address.version == 6

@@ -5,12 +5,12 @@ Connecting to that port starts the node, so a command that only looks must ask `
 
 from __future__ import annotations
 
-import ipaddress
 import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.util.addresses import parse_ip
 from p2pmods.cli.client.control_api import find_node, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.installer.service.log_file import start_failure
@@ -30,9 +30,7 @@ _LOOPBACK_FOR_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S
 
 def can_be_held(listen: Address) -> bool:
     """Return whether a service manager can open this address at login, before any network is configured."""
-    try:
-        host = ipaddress.ip_address(listen.host)
-    except ValueError:
+    if (host := parse_ip(listen.host)) is None:
         return False
     return listen.port != 0 and (host.is_loopback or host.is_unspecified)
 

@@ -115,9 +115,7 @@ def client_go_environment(directory: Path, environ: Mapping[str, str]) -> dict[s
     env |= _direct_overrides(directory)
     count = env.get("GIT_CONFIG_COUNT") or "0"
     if re.fullmatch("[0-9]{1,9}", count):  # otherwise leave it to Git to report the invalid value
-        for index, (key, value) in enumerate(_GIT_CONFIG, int(count)):
-            env |= {f"GIT_CONFIG_KEY_{index}": key, f"GIT_CONFIG_VALUE_{index}": value}
-        env["GIT_CONFIG_COUNT"] = str(int(count) + len(_GIT_CONFIG))
+        env |= _git_config(_GIT_CONFIG, start=int(count))
     return env
 
 
@@ -164,9 +162,9 @@ def toolchain_environment(proxy: str, path: str, settings: Mapping[str, str]) ->
     }
 
 
-def _git_config(config: Sequence[tuple[str, str]]) -> dict[str, str]:
-    env = {"GIT_CONFIG_COUNT": str(len(config))}
-    for index, (key, value) in enumerate(config):
+def _git_config(config: Sequence[tuple[str, str]], start: int = 0) -> dict[str, str]:
+    env = {"GIT_CONFIG_COUNT": str(start + len(config))}
+    for index, (key, value) in enumerate(config, start):
         env |= {f"GIT_CONFIG_KEY_{index}": key, f"GIT_CONFIG_VALUE_{index}": value}
     return env
 
