@@ -5,10 +5,8 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import UserError
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.secret_files import write_data_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,12 +32,5 @@ def ensure_publish_token(data: Path) -> str:
     token = read_publish_token(data)
     if token is None:
         token = secrets.token_urlsafe(32)
-        try:
-            make_data_directory(data)
-            write_private_json(data / FILE_NAME, {"token": token})
-        except OSError as error:
-            raise UserError(
-                f"cannot write {data / FILE_NAME}: {error.strerror or error}\n"
-                "hint: choose another data directory with --data"
-            ) from error
+        write_data_file(data, FILE_NAME, {"token": token})
     return token

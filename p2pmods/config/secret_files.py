@@ -8,7 +8,9 @@ import shlex
 import stat
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError
 from p2pmods.base.system.files import write_atomic
+from p2pmods.config.data_directory import make_data_directory
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -17,6 +19,16 @@ if TYPE_CHECKING:
 def write_private_json(path: Path, value: object) -> None:
     """Write `value` to `path` as JSON, atomically, with mode 0600. Raises OSError."""
     write_atomic(path, json.dumps(value, indent=1).encode())
+
+
+def write_data_file(data: Path, name: str, value: object) -> None:
+    """Like `write_private_json`, for a file in the data directory, which is created if needed. Raises UserError."""
+    try:
+        make_data_directory(data)
+        write_private_json(data / name, value)
+    except OSError as error:
+        problem = f"cannot write {data / name}: {error.strerror or error}"
+        raise UserError(problem, hint="choose another data directory with --data") from error
 
 
 def permissions_warning(path: Path) -> str | None:

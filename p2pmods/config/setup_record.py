@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.state_files import read_json
 from p2pmods.config.broken_files import read_or_tolerate
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.secret_files import write_data_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -66,14 +65,7 @@ def parse_setup_record(table: dict[str, object]) -> SetupRecord:
 
 def write_setup_record(data: Path, record: SetupRecord) -> None:
     """Write the record with mode 0600, because it may contain a token. Raises UserError if that fails."""
-    try:
-        make_data_directory(data)
-        write_private_json(data / FILE_NAME, asdict(record))
-    except OSError as error:
-        raise UserError(
-            f"cannot write {data / FILE_NAME}: {error.strerror or error}\n"
-            "hint: choose another data directory with --data"
-        ) from error
+    write_data_file(data, FILE_NAME, asdict(record))
 
 
 def delete_setup_record(data: Path) -> None:

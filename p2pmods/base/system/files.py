@@ -310,6 +310,14 @@ def write_atomic(
         raise
 
 
+def modified_at(path: Path | str) -> int:
+    """Return the modification time in nanoseconds, or 0 if `path` is missing."""
+    try:
+        return os.stat(path).st_mtime_ns  # noqa: PTH116  # A hot path, and Path.stat is slower.
+    except OSError:
+        return 0
+
+
 def pread(descriptor: int, offset: int, length: int) -> bytes:
     """Read `length` bytes at `offset`, or fewer at the end of the file. Raises OSError."""
     parts = []

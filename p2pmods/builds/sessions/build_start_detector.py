@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
+from p2pmods.base.system.files import modified_at
 from p2pmods.base.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ class PollingWatcher:
                 time.sleep(min(self._interval, _ACTIVE_INTERVAL if is_active else _IDLE_INTERVAL))
                 checked_at = time.time_ns()
                 for directory, modified in stamps:
-                    if _modified_at(directory) != modified:
+                    if modified_at(directory) != modified:
                         return
                 self._polled_at = checked_at
 
@@ -100,7 +101,7 @@ class PollingWatcher:
     def _poll(self) -> list[Path]:
         created, started = [], time.thread_time()
         for directory, (last_modified, known, last_count) in list(self._watched.items()):
-            if (modified := _modified_at(str(directory))) == last_modified:
+            if (modified := modified_at(str(directory))) == last_modified:
                 continue
             entries = list(known)
             with suppress(OSError):
@@ -116,14 +117,6 @@ class PollingWatcher:
 
     def close(self) -> None:
         """Do nothing: this watcher holds no resources."""
-
-
-def _modified_at(directory: str) -> int:
-    """Return the modification time in nanoseconds, or 0 if the directory is missing."""
-    try:
-        return os.stat(directory).st_mtime_ns  # noqa: PTH116  # A hot path, and Path.stat is slower.
-    except OSError:
-        return 0
 
 
 class InotifyWatcher:

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import quoted
+from p2pmods.base.system.files import modified_at
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.config import docker
 from p2pmods.node.control.health import failed, notice
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
     from p2pmods.config import Config
     from p2pmods.node.control.health import Finding
@@ -35,9 +35,9 @@ def check_docker_firewall(config: Config, port: int | None) -> Iterator[Finding]
         needed = f"TCP port {port} on {' and '.join(names)}"
         yield skipped(_NAME, f"not checked (ufw is off; any other firewall must allow {needed})")
         return
-    changed_at = max(_modified_at(docker.UFW_DIRECTORY / name) for name in _UFW_FILES)
+    changed_at = max(modified_at(docker.UFW_DIRECTORY / name) for name in _UFW_FILES)
     untested = [
-        name for name in names if _modified_at(docker.connection_marker(config.data, name, port)) <= changed_at
+        name for name in names if modified_at(docker.connection_marker(config.data, name, port)) <= changed_at
     ]
     if set(existing).isdisjoint(untested):
         yield passed(_NAME, "containers have connected since ufw's rules last changed")
@@ -46,10 +46,3 @@ def check_docker_firewall(config: Config, port: int | None) -> Iterator[Finding]
     rules = " && ".join(f"sudo ufw allow in on {quoted(name)} to any port {port} proto tcp" for name in untested)
     severity = failed if untested == names else notice
     yield severity(_NAME, text, f"run `{rules}`, then build once without `--network host`")
-
-
-def _modified_at(path: Path) -> int:
-    try:
-        return path.stat().st_mtime_ns
-    except OSError:
-        return 0
