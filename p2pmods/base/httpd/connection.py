@@ -6,7 +6,7 @@ import contextlib
 import math
 import socket
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
 import trio
@@ -322,18 +322,12 @@ async def peek_head(sock: socket.socket, context: ServerContext) -> bytes:
     The connection counts toward `limits.max_surplus_connections` while it waits. Beyond that limit, this does not
     wait.
     """
-    context.surplus_connections += 1
-    timeout = (
-        context.limits.linger_timeout if context.surplus_connections <= context.limits.max_surplus_connections else 0
-    )
     try:
-        with trio.move_on_after(timeout):
+        with _surplus_timeout(context):
             await trio.lowlevel.wait_readable(sock)
         head, end, _ = sock.recv(RECEIVE_SIZE, socket.MSG_PEEK).partition(b"\r\n\r\n")
     except OSError:
         return b""
-    finally:
-        context.surplus_connections -= 1
     return head if end else b""
 
 
@@ -343,18 +337,23 @@ async def reject_connection(sock: socket.socket, context: ServerContext) -> None
     Closing with unread input would reset the connection before the client has read the response. Beyond
     `limits.max_surplus_connections`, the socket is closed at once.
     """
+    with sock, contextlib.suppress(OSError), _surplus_timeout(context):
+        sock.send(_OVERLOADED_RESPONSE)
+        sock.shutdown(socket.SHUT_WR)
+        received = _DISCARD_SIZE
+        while received == _DISCARD_SIZE:
+            await trio.lowlevel.wait_readable(sock)
+            with contextlib.suppress(BlockingIOError):
+                received = len(sock.recv(_DISCARD_SIZE))
+
+
+@contextlib.contextmanager
+def _surplus_timeout(context: ServerContext) -> Iterator[None]:
+    """Count a surplus connection during the block, which may wait briefly unless there are too many of them."""
     context.surplus_connections += 1
-    timeout = (
-        context.limits.linger_timeout if context.surplus_connections <= context.limits.max_surplus_connections else 0
-    )
+    may_wait = context.surplus_connections <= context.limits.max_surplus_connections
     try:
-        with sock, contextlib.suppress(OSError), trio.move_on_after(timeout):
-            sock.send(_OVERLOADED_RESPONSE)
-            sock.shutdown(socket.SHUT_WR)
-            received = _DISCARD_SIZE
-            while received == _DISCARD_SIZE:
-                await trio.lowlevel.wait_readable(sock)
-                with contextlib.suppress(BlockingIOError):
-                    received = len(sock.recv(_DISCARD_SIZE))
+        with trio.move_on_after(context.limits.linger_timeout if may_wait else 0):
+            yield
     finally:
         context.surplus_connections -= 1
