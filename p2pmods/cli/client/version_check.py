@@ -46,13 +46,13 @@ def describe_mismatch(running: str) -> str:
     return f"the running node ({printable(running, 40)}) is {relation} the installed program ({installed})"
 
 
-def restart_hint(data: Path | None = None) -> str:
+def restart_hint(data: Path) -> str:
     """Return the advice on restarting the node of `data`, which is simpler if the service runs it."""
     from p2pmods.cli.installer.service.settings import settings_for
     from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 
-    if data is not None and settings_for(data) is not None:
+    if settings_for(data) is not None:
         return f"restart the node: run `{suggest('stop')}`, then `{suggest('start')}`"
-    if data is not None and (unit := unit_of(data)) is not None:
+    if (unit := unit_of(data)) is not None:
         return f"run `{unit.command('restart')}`"
     return f"stop the node with `{suggest('stop')}`, then start it again"
