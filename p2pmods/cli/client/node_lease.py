@@ -27,7 +27,7 @@ from p2pmods.base.errors import UsageError, UserError, last_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
-from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.installer.service.activation import activate
 from p2pmods.cli.terminal.output import warn
@@ -151,12 +151,12 @@ def _environment(flags: Mapping[str, object]) -> dict[str, str]:
     return {**os.environ, **secret, "PYTHONPATH": f"{root}{os.pathsep}{inherited}" if inherited else root}
 
 
-def _wait_ready(data: Path, process: subprocess.Popen[bytes]) -> RunningNode | None:
+def _wait_ready(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> RunningNode | None:
     """Wait for the node's `ready` line and return the node, or None if it exits first.
 
-    A node that is not ready within `LIMITS.start_timeout` is killed.
+    A node that is not ready within `limits.start_timeout` is killed.
     """
-    timer = threading.Timer(LIMITS.start_timeout, _kill, [process])
+    timer = threading.Timer(limits.start_timeout, _kill, [process])
     try:
         timer.start()
         assert process.stdout is not None
@@ -190,7 +190,7 @@ def _last_error(stderr_file: IO[bytes]) -> str:
     return str(problem).removeprefix("p2pmods: ") or "it exited without an error message"
 
 
-def _stop(data: Path, process: subprocess.Popen[bytes]) -> None:
+def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> None:
     """Close the node's standard input and wait for it to exit, unless other commands are still using it."""
     assert process.stdin is not None
     assert process.stdout is not None
@@ -200,7 +200,7 @@ def _stop(data: Path, process: subprocess.Popen[bytes]) -> None:
     if process.poll() is None and is_leased(data):
         return
     try:
-        process.wait(LIMITS.stop_timeout)
+        process.wait(limits.stop_timeout)
     except subprocess.TimeoutExpired:
         _kill(process)
         process.wait()
