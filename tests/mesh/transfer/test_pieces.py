@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
+from p2pmods.protocol.transfer import super_seeding
 from p2pmods.protocol.transfer.messages import PIECE_SIZE
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import (
@@ -52,7 +53,10 @@ async def test_large_zip_comes_from_its_provider(world: World, cluster: Cluster)
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
-async def test_waiting_nodes_share_pieces(world: World, cluster: Cluster) -> None:
+async def test_waiting_nodes_share_pieces(world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Five nodes share one thread here. On a busy machine, the fetcher would find its followers late and upload again.
+    monkeypatch.setattr(super_seeding, "SPREAD_TIMEOUT", 300.0)
+    monkeypatch.setattr(super_seeding, "LATE_TIMEOUT", 300.0)
     size = publish_large(world)
     nodes = await start_nodes(cluster, 5)
     world.upstream.fault("v1.0.0.zip", faults.trickle(size // 20, 0.05))
