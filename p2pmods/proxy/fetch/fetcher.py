@@ -346,7 +346,8 @@ class Fetcher:
                     break
         if scope is not None and scope.cancelled_caught:
             return Unavailable("prefetch", "canceled, because its command has ended")
-        if isinstance(outcome, FetchResult) and is_prefetch and not has_waiting_client():
+        is_unreported = is_prefetch and not has_waiting_client() and Place.OTHER_SEARCH not in search.outcomes
+        if isinstance(outcome, FetchResult) and is_unreported:
             self._prefetch_sources[key] = replace(outcome, body=None, open=None)  # Do not keep the file open.
         return outcome
 

@@ -121,6 +121,7 @@ class Sources:
 class Place(Enum):
     """Where a search has looked. Several sources can lead to one place."""
 
+    OTHER_SEARCH = auto()  # recorded only if that search has delivered the file
     TEAMMATES = auto()
     NEIGHBORS = auto()
     BUCKET = auto()
@@ -328,6 +329,7 @@ class Search:
         searches = self._sources.searches
         while (other := searches.setdefault(self._shared_key, self._result)) is not self._result:
             if (found := await other.wait()) is not None and found.cacheable:
+                self.outcomes[Place.OTHER_SEARCH] = None
                 return found
         return None
 

@@ -6,6 +6,7 @@ import pytest
 import trio
 import trio.testing
 
+from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.request import FetchRequest
@@ -80,3 +81,34 @@ async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(
         release.set()
     assert bodies == [f"module {WIDGET.path}\n".encode()] * 2
     assert world.request_count(WIDGET_PREFIX + "mod") == 1
+
+
+@pytest.mark.usefixtures("no_prefetch")
+async def test_a_download_that_a_prefetch_has_joined_is_reported_only_once(world, monkeypatch):
+    world.publish()
+    release, sources, fetchers = trio.Event(), [], []
+    search = Fetcher._search_remote
+
+    async def counted(fetcher, started):
+        fetchers.append(fetcher)
+        return await search(fetcher, started)
+
+    async def delayed(exchange):
+        await release.wait()
+        await send(exchange)
+
+    async def request():
+        sources.append((await node.file(WIDGET, "mod")).headers["P2pmods-Source"])
+
+    monkeypatch.setattr(Fetcher, "_search_remote", counted)
+    world.upstream.fault(WIDGET_PREFIX + "mod", delayed)
+    prefetch = FetchRequest(FileKey(WIDGET, FileKind.MOD), purpose=FetchPurpose.UNSOLICITED)
+    async with world.node() as node:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(request)
+            await wait_until(lambda: world.request_count(".mod"))
+            nursery.start_soon(fetchers[0].get, prefetch)
+            await wait_until(lambda: len(fetchers) == 2)
+            release.set()
+        await request()
+    assert (sources, world.request_count(".mod")) == (["upstream", "store"], 1)
