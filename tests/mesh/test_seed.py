@@ -22,6 +22,7 @@ from p2pmods.mesh.transfer.piece_server import PieceServer
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import Holding, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.directory.replication_queue import CopyQueue
 from p2pmods.protocol.identity.records import SEED
 from p2pmods.protocol.transfer.messages import FileHead, GetFile
 from p2pmods.protocol.wire.events import Code
@@ -174,13 +175,21 @@ async def test_only_new_public_verified_files_are_copied(
 
 
 @pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_try_delay=1000.0)))
-async def test_copy_queue_survives_a_restart(world: World, cluster: Cluster) -> None:
+async def test_copy_queue_survives_a_restart(world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    put, queued = CopyQueue.put, set()
+
+    def record(queue, key, *arguments, **options):
+        queued.add(key.kind)
+        return put(queue, key, *arguments, **options)
+
+    monkeypatch.setattr(CopyQueue, "put", record)
     world.publish()
     seed = await cluster.start("seed", seed=True)
     ann = await cluster.start("ann", seed)
     await wait_until_connected(seed, ann)
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
+    await wait_until(lambda: FileKind.ZIP in queued)  # The version is already waiting once its go.mod is announced.
     await cluster.stop(seed)
     world.limits = replace(
         world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try_delay=0.0, first_retry_delay=0.3))
