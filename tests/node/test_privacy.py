@@ -150,3 +150,12 @@ async def test_a_command_that_hides_everything_does_not_end_the_sharing_of_publi
             await wait_until(partial(has_offers, node, 1))
             assert not node.node.mesh.policy.may_ask(SECRET.path)
         assert world.request_count("lookup/git.corp") == 0
+
+
+async def test_the_index_reports_a_path_that_was_verified_after_an_earlier_query(world):
+    world.publish()
+    async with world.node() as node:
+        is_verified = partial(node.node.store.file_rows.has_proven_mod, WIDGET.path)
+        assert not is_verified()
+        await node.file(WIDGET, "mod")
+        await wait_until(is_verified)

@@ -202,7 +202,10 @@ async def test_setting_and_ci_decide_whether_projects_are_kept(
     assert (bool(started), replication and replication["mode"]) == (is_kept, "own" if is_kept else None)
 
 
-async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_files_are_queued(world, cluster):
+@pytest.mark.parametrize("is_in_module_cache", [False, True])
+async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_files_are_queued(
+    world, cluster, is_in_module_cache
+):
     world.limits = replace(world.limits, projects=replace(QUICK, max_own_in_flight=1, follow_interval=3600))
     first, release = ModuleVersion("a.example/first", "v1.0.0"), trio.Event()
     world.publish(first), world.publish(SECRET), world.publish()
@@ -212,7 +215,10 @@ async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_f
         await send(exchange)
 
     world.upstream.fault(f"/{first.path}/@v/v1.0.0.info", delayed)
-    node = await cluster.start("ann", replicate="own")
+    cache = world.directory / "cache"
+    if is_in_module_cache:  # The node could store these files without a download, and would then look them up.
+        fill_module_cache(world, cache, SECRET)
+    node = await cluster.start("ann", replicate="own", module_cache=str(cache))
     lists = dict.fromkeys(("private", "no_proxy", "no_sumdb"), "corp.example")
     await add_project(world, node, first, SECRET, WIDGET, private=[lists])
     await wait_until(lambda: world.request_count(f"{first.path}/@v/v1.0.0.info"))
@@ -222,3 +228,4 @@ async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_f
     release.set()
     await wait_kept(node, WIDGET)
     assert [path for path in world.upstream.requests if SECRET.path in path] == [f"/{SECRET.path}/@v/list"]
+    assert not has(node, SECRET, "mod")
