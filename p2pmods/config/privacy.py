@@ -222,8 +222,8 @@ class Privacy:
         steps, is_trusted = reading.upstream
         decision = _decision_for(path)
         commands = decision.command_lists
-        is_kept_by_project = any(lists.no_proxy.matches(path) for lists in decision.project_lists)
-        if is_kept_by_project or self._is_listed("no_proxy", path, reading, only=commands):
+        project_forbids_proxies = any(lists.no_proxy.matches(path) for lists in decision.project_lists)
+        if project_forbids_proxies or self._is_listed("no_proxy", path, reading, only=commands):
             return Route(steps, uses_proxies=False)
         if commands is None:
             # Work that a command has started can outlive it, so the last one that hid the path counts too.
@@ -373,9 +373,9 @@ class Privacy:
             return any(getattr(lists, key).matches(path) for lists in only)
         if not any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path)):
             return False
-        return any(getattr(lists, key).matches(path) for lists in self._sessions()) or not self._is_released(
-            key, path
-        )
+        if any(getattr(lists, key).matches(path) for lists in self._sessions()):
+            return True
+        return not self._is_released(key, path)
 
     def _is_released(self, key: str, path: str) -> bool:
         """Return whether the latest settings that call `path` private leave it out of the list `key` on purpose.

@@ -565,8 +565,10 @@ class Swarms:
 
     async def _rebuild_namesake(self, name: str) -> None:
         """Rebuild the mesh of the setting's team, which had no document or roster while another team had its name."""
+        if not (runners := [runner for runner in self._runners if runner.setting.name == name]):
+            return
         with trio.CancelScope(shield=True):
-            for runner in [runner for runner in self._runners if runner.setting.name == name]:
+            for runner in runners:
                 await self._remove_runner(runner)
             await self._update_meshes()
 

@@ -87,9 +87,11 @@ async def race_outcomes(attempts: Iterable[Attempt[T | E | None]], failure: type
     async with trio.open_nursery() as nursery:
         state = _Race(iter(attempts), failure, results, nursery, has_outcomes=True)
         await state.run()
-    if results or state.error is None:
-        state.error = None
-        return next(iter(results), None)
+    if results:
+        state.error = None  # This avoids a reference cycle, as in `race`.
+        return results[0]
+    if state.error is None:
+        return None
     if isinstance(state.error, failure):
         return state.error.with_traceback(None)
     raise state.error

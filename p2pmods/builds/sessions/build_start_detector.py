@@ -101,7 +101,7 @@ class PollingWatcher:
     def _poll(self) -> list[Path]:
         created, started = [], time.thread_time()
         for directory, (last_modified, known, last_count) in list(self._watched.items()):
-            if (modified := modified_at(str(directory))) == last_modified:
+            if (modified := modified_at(directory)) == last_modified:
                 continue
             entries = list(known)
             with suppress(OSError):
