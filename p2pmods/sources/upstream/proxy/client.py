@@ -131,6 +131,11 @@ class UpstreamRequest:
             return self.host.peer_slots
         return self.host.guest_slots if is_for_guest() else self.host.request_slots
 
+    def check_priority(self) -> None:
+        """Raise _GaveWay if this request would delay a command, which may have begun during the wait for a slot."""
+        if self.priority is not None and self.priority.must_wait:
+            raise _GaveWay
+
     def charge_guests(self, *, requests: int = 0, size: int = 0) -> None:
         """Count a download for guests against their budget. Raises UpstreamUnavailable once that is spent."""
         if (budget := current_context().guests) is not None:
@@ -309,8 +314,7 @@ class ProxyClient:
                     await request.priority.wait()
                 with suppress(_GaveWay):
                     async with request.slots:
-                        if request.priority is not None and request.priority.must_wait:
-                            continue
+                        request.check_priority()
                         started = await self._begin(request, base)
                         with self._recording(request, started), suppress(BodyStarted):
                             await self._retry(request)
@@ -512,6 +516,7 @@ class ProxyClient:
         while True:
             try:
                 async with request.host.concurrency.slots:
+                    request.check_priority()
                     with _noting_throttling(request, retries):
                         return await self._attempt(request)
             except Retryable as retryable:
@@ -625,9 +630,7 @@ class ProxyClient:
                     await self._receive_body(request, head, connection)
                     return
                 with self._deadline(request, self.limits.read_timeout):
-                    await connection.read_body_prefix(
-                        MAX_ERROR_BODY
-                    )  # drain it, so that the connection can be reused
+                    await connection.read_body_prefix(MAX_ERROR_BODY)  # Only a drained connection can be reused.
             finally:
                 if head.status in THROTTLING_STATUSES:  # A host that limits connections would reject it again.
                     connection.close()

@@ -29,6 +29,7 @@ class Link:
     def __init__(self, mbit, round_trip, *, has_ranges=True):
         self.rate, self.round_trip, self.has_ranges = mbit * 125_000, round_trip, has_ranges
         self.free_at = self.sent = self.connections = 0
+        self.requested = []
         self.client = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={})
         self.client._pool._open = self._open
 
@@ -62,6 +63,7 @@ class Connection:
 
     async def send(self, request):
         self.size = int(request.split()[1][1:])
+        self.link.requested.append(self.size)
         wanted = re.search(rb"Range: bytes=(\d+)-", request) if self.link.has_ranges else None
         self.at = int(wanted[1]) if wanted else 0
         lines = [f"HTTP/1.1 {206 if wanted else 200} OK", f"Content-Length: {self.size - self.at}"]
@@ -108,6 +110,19 @@ async def test_background_downloads_hardly_delay_a_command_and_then_finish(autoj
         assert await link.command(needed) < 1.1 * alone + 0.5
     repeated = 0 if link.has_ranges else 1.5 * link.rate  # what had arrived before they gave way
     assert 0 <= link.sent - sum(needed + others) <= repeated
+
+
+@pytest.mark.parametrize("slots", [1, 2, 4])
+async def test_queued_background_downloads_do_not_start_during_a_command_on_a_full_link(autojump_clock, slots):
+    link = Link(5, 0.02)
+    link.client._host("proxy.invalid:443").concurrency.slots.resize(slots)
+    async with trio.open_nursery() as nursery:
+        for _ in range(12):
+            nursery.start_soon(link.background, 1_000_000)
+        await trio.sleep(1)
+        link.requested.clear()
+        await link.command([300_000] * 3)
+        assert link.requested == [300_000] * 3
 
 
 async def test_background_downloads_use_a_link_that_latency_leaves_idle(autojump_clock):
