@@ -509,13 +509,6 @@ class Search:
         self.outcomes[Place.BUCKET] = None
         return found
 
-    async def _download_under_lease(self, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
-        """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
-        outcome = await self.bucket(spool, incoming) or await self._download(None, spool, incoming)
-        if isinstance(outcome, SourceError):
-            raise outcome  # This ends the lease.
-        return outcome
-
     async def _claim(self, peers: PeerFetcher, contest: Contest) -> SourceOutcome:
         """Claim the zip in every swarm that has peers."""
         sources = self._sources
@@ -525,12 +518,15 @@ class Search:
             contest=contest,
             nursery=sources.nursery,
             new_spool=partial(Spool, sources.store.temp),
-            download=self._download_under_lease,
+            from_bucket=self.bucket,
+            from_upstream=partial(self._download, None),
             upstream_error=lambda: self.upstream_error,
             on_peer_source=partial(sources.block_check.start, self._key),
         )
-        meshes = peers.directories(self._key.module.path)
-        return await _from_peers(chain.run(meshes)) if meshes else None
+        if meshes := peers.directories(self._key.module.path):
+            with error_boundary("a download from peers", expected=P2pmodsError):
+                return await chain.run(meshes)
+        return None
 
     async def _download(
         self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None

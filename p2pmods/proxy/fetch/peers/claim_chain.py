@@ -54,8 +54,8 @@ if TYPE_CHECKING:
 class ClaimChain:
     """The claims for one zip.
 
-    `download` gets the zip from the upstream, and `upstream_error` returns how that has failed, if it has.
-    `on_peer_source` is called before each download from peers.
+    `from_bucket` and `from_upstream` download the zip, and `upstream_error` returns how the upstream has failed, if
+    it has. `on_peer_source` is called before each download from peers.
     """
 
     key: FileKey
@@ -63,27 +63,25 @@ class ClaimChain:
     contest: Contest
     nursery: Tasks
     new_spool: Callable[[], Spool]
-    download: Callable[[Spool, IncomingFile | None], Awaitable[FetchResult]]
+    from_bucket: Callable[[Spool, IncomingFile | None], Awaitable[FetchResult | None]]
+    from_upstream: Callable[[Spool, IncomingFile | None], Awaitable[FetchResult | SourceError]]
     upstream_error: Callable[[], SourceError | None]
     on_peer_source: Callable[[], None]
     _passed_over: set[str] = field(default_factory=set)  # teammates behind a VPN that may have the zip
 
-    async def run(self, meshes: Sequence[Mesh]) -> FetchResult:
-        """Claim the zip in `meshes`, in that order. Raises SourceError if the upstream fails."""
+    async def run(self, meshes: Sequence[Mesh], *, is_second_round: bool = False) -> FetchResult | SourceError:
+        """Claim the zip in `meshes`, in that order. Return the zip, or else why the upstream has failed."""
+        result: FetchResult
         try:
-            return await self._run_round([mesh for mesh in meshes if not self._is_behind_vpn(mesh)])
+            if nearby := [mesh for mesh in meshes if not self._is_behind_vpn(mesh)]:
+                result, _ = await self.nursery.start(self._claim, nearby, ())
+            else:
+                result, _ = await self._download((), ExitStack())
         except SourceError as error:
-            if not self._passed_over or isinstance(error, PolicyRefusal):
-                raise
-        return await self._run_round([mesh for mesh in meshes if not mesh.policy.is_public])
-
-    async def _run_round(self, meshes: Sequence[Mesh]) -> FetchResult:
-        obtained: Obtained
-        if meshes:
-            obtained = await self.nursery.start(self._claim, meshes, ())
-        else:
-            obtained = await self._download((), ExitStack())
-        return obtained[0]
+            if is_second_round or not self._passed_over or isinstance(error, PolicyRefusal):
+                return error
+            return await self.run([mesh for mesh in meshes if not mesh.policy.is_public], is_second_round=True)
+        return result
 
     def _is_behind_vpn(self, mesh: Mesh) -> bool:
         """Return whether the chain passes over every linked teammate, so that a claim would only cost time."""
@@ -180,12 +178,16 @@ class ClaimChain:
             return obtained
 
     async def _download(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
+        """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
         await self.contest.yield_to_hedge()
         if (error := self.upstream_error()) is not None:
             raise error
         spool = self.new_spool()
         incoming = sharing.enter_context(self.peers.stream_to_peers(self.key, leases, spool))
-        return await self.download(spool, incoming), incoming
+        outcome = await self.from_bucket(spool, incoming) or await self.from_upstream(spool, incoming)
+        if isinstance(outcome, SourceError):
+            raise outcome  # This ends the leases.
+        return outcome, incoming
 
 
 def _senders(source: FetchFrom | StreamFromFetcher) -> list[str]:
