@@ -206,10 +206,13 @@ def internal_errors(_fail_on_internal_errors: list[str]) -> list[str]:
 
 @pytest.fixture(autouse=True)
 def _seed_scheduler(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With `--shuffle`, seed the order in which trio runs ready tasks. A test gets the same seed if it runs alone."""
-    if (seed := request.config.getoption("shuffle")) is not None:
-        monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
-        monkeypatch.setattr("trio._core._run._r", Random(f"{seed} {request.node.nodeid}"))
+    """Seed the order in which trio runs ready tasks, so that a failure on a virtual clock can be repeated.
+
+    A test gets the same seed if it runs alone, and another one with `--shuffle`.
+    """
+    seed = request.config.getoption("shuffle")
+    monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
+    monkeypatch.setattr("trio._core._run._r", Random(f"{seed} {request.node.nodeid}"))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
