@@ -34,9 +34,10 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import UserError, printable, problem_of
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
 from p2pmods.config.machine_labels import MIN_REVOKED_PREFIX, find_member, matching_members
-from p2pmods.config.team_document import document_path, policy_copy_path
+from p2pmods.config.team_document import MAX_FILE_SIZE, document_path, policy_copy_path
 from p2pmods.config.values import SwarmSetting
 from p2pmods.mesh.team.catch_up import CatchUpServer
 from p2pmods.mesh.team.roster import Roster, catalogs_path, read_roster, roster_path, write_roster
@@ -61,6 +62,7 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
+    from pathlib import Path
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.reports.rotation import OfflineMember, RosterReport, RotationReport
@@ -144,9 +146,12 @@ class Rotation:
     async def forget(self, name: str) -> None:
         """Delete what is known about the team `name`, which the node has left. The caller holds the lock."""
         self._unload(name)
+        namesake = self._teams.team(name)  # The `swarm` setting may have another team of this name.
         for path_of in (roster_path, catalogs_path, document_path, policy_copy_path):
-            with suppress(OSError):
-                path_of(self._data, name).unlink()
+            path = path_of(self._data, name)
+            if namesake is None or not _belongs_to(path, namesake):
+                with suppress(OSError):
+                    path.unlink()
 
     def report(self, swarm: SwarmSetting) -> RosterReport:
         """Return the keys that the roster adds to the report of a swarm. There are none for the public swarm."""
@@ -441,6 +446,15 @@ class Rotation:
 
 def _swarm(team: PrivateSwarm) -> Swarm:
     return Swarm(team.name, team.secret)
+
+
+def _belongs_to(path: Path, team: PrivateSwarm) -> bool:
+    """Return whether the file is known to have been saved for `team`. Each has the team's ID or discovery tag."""
+    try:
+        owner = read_json(path, MAX_FILE_SIZE, lambda table: table.get("id") or table["tag"])
+    except BrokenFile:
+        return False
+    return owner in (team.team_id.hex(), _swarm(team).discovery_tag)
 
 
 def _setting(swarm: Swarm) -> SwarmSetting:

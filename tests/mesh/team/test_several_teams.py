@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
+from p2pmods.config.team_document import SavedDocument, document_path, policy_copy_path
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
@@ -77,3 +78,31 @@ async def test_team_in_the_setting_opens_once_the_node_has_left_another_of_the_s
     await wait_until(lambda: team_mesh(ann).links.is_linked(bob.node_id))
     eve = await start(cluster, "eve")
     assert not bob.node.mesh.policy.access.is_welcome(eve.node_id)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_document", [False, True])
+async def test_leaving_a_team_deletes_only_its_own_files_if_the_setting_has_the_same_name(cluster, has_document):
+    ann, text = await create(cluster)
+    bob = await start(cluster, "bob", swarm=text)
+    await wait_state(bob, "member")
+    await cluster.stop(bob)
+    await cluster.stop(ann)
+    data = bob.node.config.data
+    document, policy = document_path(data, "office"), policy_copy_path(data, "office")
+    expected = {path: path.read_bytes() for path in (document, policy)}
+
+    other = PrivateSwarm("office", new_secret(), team_id=b"\xdd" * 32)
+    bob = await start(cluster, "bob")
+    await bob.control("POST", "swarms", other.to_json())
+    await cluster.stop(bob)
+    if has_document:
+        SavedDocument(other.name, other.team_id, b"", other.secret).write(data)
+        del expected[document]
+
+    bob = await start(cluster, "bob", swarm=text)
+    await bob.control("DELETE", "swarms/office")
+    await cluster.stop(bob)
+    assert {path: path.read_bytes() for path in (document, policy) if path.exists()} == expected
+    bob = await start(cluster, "bob", swarm=text)
+    assert not bob.node.swarms.unknown_policies()
