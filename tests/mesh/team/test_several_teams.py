@@ -6,11 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, new_secret
+from p2pmods.config.privacy import Privacy
 from p2pmods.config.team_document import SavedDocument, document_path, policy_copy_path
 from p2pmods.config.team_paths import SharedPaths
+from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.mesh.team.roster import read_roster, roster_path
+from p2pmods.node.swarms import StoppedSwarms
 from p2pmods.store.trust.manifest import Signers
 from tests.mesh import private_swarms
 from tests.mesh.team.administration import create, join, remove, start, wait_state, wait_whole
@@ -106,3 +111,26 @@ async def test_leaving_a_team_deletes_only_its_own_files_if_the_setting_has_the_
     assert {path: path.read_bytes() for path in (document, policy) if path.exists()} == expected
     bob = await start(cluster, "bob", swarm=text)
     assert not bob.node.swarms.unknown_policies()
+
+
+@pytest.mark.slow
+async def test_stopped_node_keeps_the_roster_of_the_settings_team_and_deletes_a_damaged_file(cluster):
+    ann, text = await create(cluster)
+    bob = await start(cluster, "bob", swarm=text)
+    await wait_state(bob, "member")
+    config = bob.node.config
+    roster, document = roster_path(config.data, "office"), document_path(config.data, "office")
+    current = team_mesh(ann).swarm
+    await wait_until(lambda: Memberships.read(config.data).successor == current.secret)
+    await wait_until(lambda: read_roster(config.data, current).members)
+    await cluster.stop(bob)
+    saved = roster.read_bytes()
+
+    other = PrivateSwarm("office", new_secret(), team_id=b"\xdd" * 32)
+    Memberships.read(config.data).with_team(other).write(config.data)
+    document.write_text('{"secret": "' + other.secret.hex())
+    async with open_tasks() as tasks:
+        swarms = StoppedSwarms(config, Privacy(config, GoSettings({"GOENV": "off"})), tasks)
+        assert await swarms.leave("office")
+    assert roster.read_bytes() == saved
+    assert not document.exists()
