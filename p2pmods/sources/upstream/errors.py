@@ -42,6 +42,14 @@ class UpstreamNotFound(UpstreamFailed, NotFound):
     """The upstream does not have the file (404 or 410), or the GOPROXY entry is `off`."""
 
 
+class InvalidImportPath(UpstreamNotFound):
+    """No repository can have this path, such as `github.com/OWNER`. `go` knows that without contacting the host."""
+
+
+class InvalidRevision(UpstreamNotFound):
+    """The repository exists, but it has no such branch, tag or commit, or that is not a version of the module."""
+
+
 class UpstreamRefused(UpstreamFailed, Refused):
     """The upstream refused the request (401, 403 or 451), or this node's own rules forbid it."""
 

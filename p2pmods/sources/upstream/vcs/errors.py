@@ -22,6 +22,8 @@ from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.go.gomod.patterns import PathMatcher, Patterns
 from p2pmods.sources.upstream.errors import (
+    InvalidImportPath,
+    InvalidRevision,
     UnknownHost,
     Unreachable,
     UpstreamFailed,
@@ -136,8 +138,23 @@ _NEWER_GO: Final = re.compile(r"requires go >= ([0-9][0-9A-Za-z.]*)")
 _NO_GIT: Final = re.compile(r"executable file not found")
 
 _GO_GET_FAILURE: Final = re.compile(r'unrecognized import path "[^"]*": (?:reading \S+: (?P<status>[0-9]{3}) )?')
-_SKIPPABLE: Final = re.compile(r"unrecognized import path|GOVCS disallows|: invalid version: ")
+_SKIPPABLE: Final = re.compile(r"unrecognized import path|GOVCS disallows|protocol found for|: invalid version: ")
 _NO_LOGIN: Final = re.compile(r"could not read (username|password)", re.IGNORECASE)
+
+# What `go` itself concludes. These messages quote names that the user chose, which may look like any other error.
+_VERDICTS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
+    (kind, re.compile(words))
+    for kind, words in (
+        (InvalidImportPath, r'invalid \S+ import path "|invalid version control suffix|: malformed module path'),
+        (InvalidImportPath, r"no modules on example\.net|rsc\.io is not a module"),
+        (InvalidRevision, r"(unknown|ambiguous) revision |invalid pseudo-version|must match|is not a tag\)"),
+        (InvalidRevision, r"(module paths?|missing \S*go\.mod) .*at revision "),
+        (UpstreamNotFound, r"no matching versions|cannot contain module|parsing (\S*go\.mod|\S+\.mod):"),
+        (UpstreamNotFound, r"malformed file path|file name collision|(file|source tree) too large \("),
+        (UpstreamNotFound, r"go\.mod files must have lowercase names|downloaded zip file too large"),
+    )
+)
+_PROGRAM_FAILURE: Final = re.compile(r"exit status [0-9]|signal: ")
 
 # The error class for messages from `go`, Git, curl and SSH in the C locale. The first match wins.
 _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
@@ -158,8 +175,9 @@ _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]]
         (Unreachable, r"i/o timeout|operation timed out|operation too slow|tls handshake|x509:|unable to access"),
         (Unreachable, r"unexpected eof|early eof|hung up unexpectedly|returned error: 5[0-9]{2}|50[0-9] [a-z]+"),
         (UpstreamNotFound, r"repository\s+not found|not appear to be a git repository|could not be found"),
+        (UpstreamNotFound, r"repository .*does not exist|cannot find repository|no such repository"),
         (UpstreamNotFound, r"unknown revision|no matching versions|couldn't find remote ref|not a valid object"),
-        (UpstreamUnavailable, r"exit status [0-9]|signal: |https fetch"),
+        (UpstreamUnavailable, rf"{_PROGRAM_FAILURE.pattern}|https fetch"),
         (UpstreamNotFound, r"not found|invalid version|no go-import meta tag|unrecognized import path"),
     )
 )
@@ -206,6 +224,8 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     kind = _error_class(text)
     if advice and _NO_LOGIN.search(text):
         kind = UpstreamNotFound  # Hosts ask an anonymous client to log in to any repository that does not exist.
+    elif _NO_LOGIN.search(text):
+        advice = "confirm the import path was entered correctly, and if the repository is private, log in to its host"
     # `go` must not take an outage for a missing version. But it does skip a path whose host it cannot ask for the
     # repository, so that `go get -u` works without that host.
     is_skippable = (_GO_GET_FAILURE if kind is Unreachable else _SKIPPABLE).search(text) is not None
@@ -223,5 +243,9 @@ def _error_class(text: str) -> type[UpstreamFailed]:
             return UpstreamRefused
         if go_get["status"] or re.search(r"read: connection reset|unexpected EOF", text):
             return UpstreamUnavailable
+    if not _PROGRAM_FAILURE.search(text) and "server response:" not in text:
+        for kind, pattern in _VERDICTS:
+            if pattern.search(text):
+                return kind
     plain = _PATHS_AND_URLS.sub(" ", text)
     return next((kind for kind, pattern in _ERROR_PATTERNS if pattern.search(plain)), UpstreamUnavailable)

@@ -12,6 +12,8 @@ from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.api.module_proxy_responses import failure_response
 from p2pmods.proxy.ingest.fetch_result import FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import (
+    InvalidImportPath,
+    InvalidRevision,
     StepFailures,
     Unreachable,
     UpstreamNotFound,
@@ -54,7 +56,20 @@ NO_LOGIN = "fatal: could not read Username for 'https://a.example': terminal pro
         (f"{LISTING}sh: 1: my-ssh: not found", UpstreamUnavailable, 503),
         (f"go: a.example/b@v1.0.0: invalid version: {GIT}{NO_LOGIN}", UpstreamRefused, 404),
         (f"go: a.example/b@v1.0.0: invalid version: {GIT}fatal: no space left", UpstreamUnavailable, 404),
-        ("go: a.example/b@v1.0.0: invalid version: unknown revision v1.0.0", UpstreamNotFound, 404),
+        ("go: a.example/b@v1.0.0: invalid version: unknown revision v1.0.0", InvalidRevision, 404),
+        ("go: a.example/b@unreachable: invalid version: unknown revision unreachable", InvalidRevision, 404),
+        (
+            'go: a.example/b@x: invalid version: go.mod has post-v1 module path "b/v2" at revision 1',
+            InvalidRevision,
+            404,
+        ),
+        ('go: bitbucket.org/a@v1.0.0: invalid bitbucket.org import path "bitbucket.org/a"', InvalidImportPath, 404),
+        ("go: module example.net/a: no modules on example.net", InvalidImportPath, 404),
+        ("go: module rsc.io: rsc.io is not a module", InvalidImportPath, 404),
+        ("go: module a.example/b.git: no secure protocol found for repository", UpstreamUnavailable, 404),
+        (f"{LISTING}The requested repository either does not exist or you do not have access", UpstreamNotFound, 404),
+        ("create zip: a:b: malformed file path \"a:b\": invalid char ':'", UpstreamNotFound, 404),
+        ("create zip: write /tmp/x/1.zip: file too large", UpstreamUnavailable, 503),
     ],
 )
 def test_the_class_and_the_status_of_each_failure(text: str, kind: type[Exception], status: int) -> None:
@@ -64,7 +79,7 @@ def test_the_class_and_the_status_of_each_failure(text: str, kind: type[Exceptio
     assert type(tried[0]) is kind
     listing, download = (FetchFailed(name, failure_verdict(tried), tried) for name in ("b/@v/list", "b@v1.0.0.zip"))
     assert failure_response(listing, strict=True).status == status
-    assert (failure_response(download, strict=True).status == 404) == (kind is UpstreamNotFound)
+    assert (failure_response(download, strict=True).status == 404) == issubclass(kind, UpstreamNotFound)
 
 
 def test_a_login_prompt_without_credentials_means_that_no_public_repository_exists() -> None:
