@@ -18,9 +18,9 @@ from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.self_address import SelfAddresses, without_self
+from p2pmods.config.self_address import SelfAddresses, with_upstream, without_self
 from p2pmods.config.setup_record import TOKEN_PATTERN, read_setup_record
-from p2pmods.go.gomod.goproxy import ProxyStep, parse_goproxy
+from p2pmods.go.gomod.goproxy import ProxyStep, format_goproxy, parse_goproxy
 
 if TYPE_CHECKING:
     from p2pmods.config.settings import Config
@@ -69,7 +69,7 @@ class GoUpstream:
         if record is None:
             named = self._proxies(saved if self._is_explicit else current)
         elif saved in ("", record.written):
-            named = self._proxies((record.before or "") if self._is_explicit else record.upstream or "off")
+            named = self._proxies(self._recorded() if self._is_explicit else self._recorded() or "off")
         else:
             named = self._proxies(saved, after_node=True)
         if self._is_explicit:
@@ -116,11 +116,26 @@ class GoUpstream:
             return not named or self._is_explicit or not _urls(steps)
         return named[0].redacted.rstrip("/") in default or _urls(steps) <= allowed
 
+    def _recorded(self) -> str:
+        """Return the user's GOPROXY before the setup. For an explicit upstream, Go's default does not count."""
+        if self._record is None:
+            return ""
+        return (self._record.before or "") if self._is_explicit else self._record.upstream
+
     def _proxies(self, goproxy: str, *, after_node: bool = False) -> Steps:
-        """Return `goproxy` without this node. It is empty if it is invalid, or if using it might cause a loop."""
+        """Return `goproxy` without this node. It is empty if it is invalid, or if using it might cause a loop.
+
+        A list that extends a strict setup includes the proxies that the setup has replaced.
+        """
         addresses = SelfAddresses(self._listen, self._record.node if self._record else None)
         steps = _parse(goproxy)
-        steps = after_self(steps, addresses) if after_node else without_self(steps, addresses)[0]
+        is_extended = len(steps) > 1
+        if after_node:
+            steps = _from_self(steps, addresses)
+        if is_extended:
+            replaced = format_goproxy(_parse(self._recorded()))
+            steps = _parse(with_upstream(format_goproxy(steps), addresses, replaced))
+        steps = without_self(steps, addresses)[0]
         return () if steps != self._config.upstream and any(map(self._may_lead_here, steps)) else steps
 
     def _may_lead_here(self, step: ProxyStep) -> bool:
@@ -135,10 +150,10 @@ class GoUpstream:
         )
 
 
-def after_self(steps: Steps, addresses: SelfAddresses) -> Steps:
-    """Return the entries that follow this node, or all if it is not among them. `go` has tried the earlier ones."""
+def _from_self(steps: Steps, addresses: SelfAddresses) -> Steps:
+    """Return the entries from this node on, or all if it is not among them. `go` has tried the earlier ones."""
     own = [index for index, step in enumerate(steps) if step.url is not None and addresses.matches(step.url)]
-    return steps[own[-1] + 1 :] if own else steps
+    return steps[own[-1] :] if own else steps
 
 
 @lru_cache(16)

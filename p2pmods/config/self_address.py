@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, urlsplit
 
+from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.config.values import Address, is_loopback_host
 
 if TYPE_CHECKING:
@@ -13,6 +15,7 @@ if TYPE_CHECKING:
 
 # Ends the node's URL if a pipe follows it in GOPROXY. It says that an error status would not stop the client.
 FALLBACK_MARK: Final = "/with-fallback"
+_ENTRY: Final = re.compile(r"([,|]?)([^,|]+)")  # an entry of GOPROXY, after its separator
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +37,34 @@ class SelfAddresses:
             hosts.add("loopback")
         return self.listen.port != 0 and target[1] == self.listen.port and target[0] in hosts
 
+    def is_strict_url(self, url: str) -> bool:
+        """Return whether `url` refers to this node in the form that a strict setup writes."""
+        return self.matches(url) and re.fullmatch(f"/{TOKEN_PATTERN}/?", urlsplit(url).path) is not None
+
 
 def without_self(steps: tuple[ProxyStep, ...], addresses: SelfAddresses) -> tuple[tuple[ProxyStep, ...], bool]:
     """Return `steps` without this node, and whether it was among them."""
     remaining = tuple(step for step in steps if step.url is None or not addresses.matches(step.url))
     return remaining, len(remaining) != len(steps)
+
+
+def with_upstream(goproxy: str, addresses: SelfAddresses, upstream: str) -> str:
+    """Return `goproxy` with `upstream` in place of the node's strict URL. The list need not be valid.
+
+    A strict setup replaces the user's proxies with that URL, so it stands for them in `$(go env GOPROXY),other`.
+    Repeated entries are dropped, because an interrupted setup may have added the others to `upstream` already.
+    """
+
+    def expand(entry: re.Match[str]) -> str:
+        return entry[1] + upstream if addresses.is_strict_url(entry[2].strip()) else entry[0]
+
+    expanded = _ENTRY.sub(expand, goproxy)
+    if not upstream or expanded == goproxy:
+        return goproxy
+    entries: dict[str, str] = {}
+    for separator, entry in _ENTRY.findall(expanded):
+        entries.setdefault(entry.strip(), separator + entry)
+    return "".join(entries.values())
 
 
 def _endpoint(url: str) -> tuple[str, int] | None:

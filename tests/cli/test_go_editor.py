@@ -125,6 +125,15 @@ def test_own_gonoproxy_gets_the_team_paths_before_a_fallback_is_added(go: FakeGo
     assert [values["GONOPROXY"] for values in go.history] == ["mine.example,git.corp.example"] * 2
 
 
+def test_own_gonoproxy_gets_the_team_paths_when_an_extended_setup_is_turned_off(go: FakeGoEnvFile) -> None:
+    go.file.write_text(f"GOPROXY={PROXY}\nGONOPROXY=mine.example\n")
+    go.join_as_init_does(OFFICE)
+    go.file.write_text(go.file.read_text().replace("GOPROXY=", "GOPROXY=https://vendor.example,"))
+    go.run("off")
+    assert go.values["GOPROXY"] == f"https://vendor.example,{PROXY}"
+    assert go.values["GONOPROXY"] == "mine.example,git.corp.example"
+
+
 @pytest.mark.parametrize("fails_at", [1, 2])
 def test_a_failed_edit_undoes_the_earlier_ones(go: FakeGoEnvFile, fails_at: int) -> None:
     go.data.mkdir()
@@ -180,7 +189,7 @@ def test_undo_removes_the_node_from_an_invalid_goproxy(go: FakeGoEnvFile) -> Non
     go.join_as_init_does(OFFICE)
     go.file.write_text(f"{go.file.read_text()}GOPROXY={go.values['GOPROXY']}|ftp://proxy.example\n")
     go.run("setup", "--undo")
-    assert (go.values["GOPROXY"], "GONOPROXY" in go.values) == ("ftp://proxy.example", False)
+    assert (go.values["GOPROXY"], "GONOPROXY" in go.values) == (f"{PROXY}|ftp://proxy.example", False)
 
 
 def test_undo_works_while_go_env_rejects_another_setting(go: FakeGoEnvFile) -> None:

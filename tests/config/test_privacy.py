@@ -18,8 +18,10 @@ from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
 from p2pmods.config.private_lists import PrivateLists, lists_from_go_env
+from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.proxy.fetch.request import FetchRequest
@@ -289,6 +291,31 @@ def test_a_projects_explicit_patterns_hide_a_path_even_from_the_team(environ):
     privacy.set_shared(SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=CORP.private),)))
     assert privacy.for_project([CORP], PATH).is_allowed
     assert not privacy.for_project([replace(CORP, is_explicit=True)], PATH).is_allowed
+
+
+@pytest.mark.parametrize(
+    ("extended", "upstream"),
+    [
+        ("a.example,{}", "own.example"),
+        ("{},a.example", "own.example,a.example"),
+        ("a.example|{}|b.example,direct", "own.example|b.example,direct"),
+        ("{}|own.example,a.example", "own.example,a.example"),
+    ],
+)
+def test_an_extended_goproxy_keeps_the_upstream_of_a_strict_setup(environ, tmp_path, extended, upstream):
+    node, token = "http://127.0.0.1:9", "a" * 32
+    record = SetupRecord(node, f"{node}/{token}", "own.example", "own.example", token)
+    write_setup_record(tmp_path, record)
+    saved = "GOPRIVATE=git.corp.example\nGONOPROXY=p2pmods\nGOPROXY="
+    (tmp_path / "env").write_text(saved + record.written)
+    running = make_privacy(environ)
+    goproxy = extended.format(record.written)
+    with running.serving("mine.example", [lists_from_go_env({"GONOSUMDB": "mine.example", "GOPROXY": goproxy})]):
+        assert running.may_ask_proxy("mine.example")
+    (tmp_path / "env").write_text(saved + goproxy)
+    for privacy in (running, make_privacy(environ)):
+        assert visible_to(privacy) == set()
+        assert privacy.upstream() == parse_goproxy(upstream)
 
 
 def test_an_extended_gonoproxy_still_keeps_private_paths_from_proxies():

@@ -14,10 +14,10 @@ from p2pmods.cli.installer.go.editor import GoState, Wanted
 from p2pmods.cli.installer.go.goprivate import hides_go_environment, strict_mode_obstacle
 from p2pmods.cli.installer.go.goproxy import node_url
 from p2pmods.config.pattern_normalization import VIA_NODE
-from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, without_self
+from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, with_upstream
 from p2pmods.config.setup_record import SetupRecord, new_strict_token
 from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
-from p2pmods.go.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
+from p2pmods.go.gomod.goproxy import parse_goproxy, redact_goproxy
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
@@ -123,8 +123,10 @@ def _new_record(machine: Machine, state: GoState, goal: Goal, *, is_strict: bool
         before, upstream = old.before, old.upstream
     else:
         addresses = SelfAddresses(machine.config.listen, old.node if old else None)
-        before = _without_node(state.file.get("GOPROXY"), addresses)
-        upstream = _without_node(state.goproxy, addresses) or ""
+        before = _without_node(state.file.get("GOPROXY"), addresses, old)
+        upstream = _without_node(state.goproxy, addresses, old) or ""
+        for goproxy in filter(None, (before, upstream)):
+            _require_valid(goproxy)
     earlier = old.team_patterns if old else str(state.added_patterns)
     token = (old.token if old else None) or new_strict_token()
     record = SetupRecord(
@@ -148,11 +150,7 @@ def _without_setup(machine: Machine, goal: Goal) -> Wanted:
     record = state.record
     goproxy = state.file.get("GOPROXY")
     addresses = SelfAddresses(machine.config.listen, record.node if record else None)
-    try:
-        goproxy = record.before if record and _is_ours(state) else _without_node(goproxy, addresses)
-    except UserError:  # The invalid entries are the user's, so they stay as they are.
-        entries = re.findall("[^,|]*[,|]?", goproxy or "")
-        goproxy = "".join(entry for entry in entries if not addresses.matches(entry.strip(" \t,|"))) or None
+    goproxy = record.before if record and _is_ours(state) else _without_node(goproxy, addresses, record)
     if goal is not Goal.OFF:
         return Wanted(goproxy, None, kept=Patterns(record.team_patterns if record and goal is Goal.UNDONE else ""))
     private = NO_PATTERNS
@@ -161,19 +159,25 @@ def _without_setup(machine: Machine, goal: Goal) -> Wanted:
     return Wanted(goproxy, None, private, kept=state.added_patterns)
 
 
-def _without_node(value: str | None, own_addresses: SelfAddresses) -> str | None:
-    """Return `value` without this node's URLs, or None if nothing else is left.
+def _without_node(value: str | None, own_addresses: SelfAddresses, record: SetupRecord | None) -> str | None:
+    """Return `value` as it would be without this node and its setup `record`, or None if nothing is left.
 
-    A value that does not contain the node is returned unchanged. Raises UserError if it is malformed.
+    The other entries are the user's, so they stay as they are, even if they are invalid or follow `direct`.
     """
-    if value is None or value == "":
+    if not value:
         return value
+    value = with_upstream(value, own_addresses, record.upstream if record else "")
+    entries = re.findall("[^,|]*[,|]?", value)
+    kept = [entry for entry in entries if not own_addresses.matches(entry.strip(" \t,|"))]
+    if kept == entries:
+        return value
+    return "".join(kept).strip(" \t,|") or None
+
+
+def _require_valid(goproxy: str) -> None:
     try:
-        kept, removed = without_self(parse_goproxy(value), own_addresses)
+        parse_goproxy(goproxy)
     except MalformedData as error:
         raise UserError(
-            f"invalid GOPROXY={redact_goproxy(value)}: {error.reason}\nhint: fix it with `go env -w GOPROXY=…`"
+            f"invalid GOPROXY={redact_goproxy(goproxy)}: {error.reason}\nhint: fix it with `go env -w GOPROXY=…`"
         ) from error
-    if not removed:
-        return value
-    return format_goproxy(kept) if kept else None

@@ -249,7 +249,7 @@ def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, 
         return NO_PATTERNS
     # Paths in GOPRIVATE that GONOPROXY omits are meant to come from a corporate proxy. That does not apply to those
     # that were added in strict mode, in which GONOPROXY did not need them.
-    ours = state.added["GOPRIVATE"] if state.is_strict else []
+    ours = state.added["GOPRIVATE"] if state.record and state.record.strict else []
     chosen = ",".join(item for item in state.saved["GOPRIVATE"].split(",") if item not in ours)
     return subtract_patterns(missing, Patterns(chosen))
 

@@ -77,6 +77,7 @@ def is_service() -> bool:
 
 @pytest.mark.parametrize("template", ["{other},direct", "{node}|{other}", "{other},{node}"])
 async def test_the_node_withdraws_gonoproxy_and_on_repairs_the_setup(ann: Machine, template: str) -> None:
+    own = await ann.go_env("GOPROXY")
     await ann.set_up(*TEAM)
     set_up = read_env_file(ann.goenv)
     other = f"{ann.sandbox.upstream.url}/other"
@@ -91,7 +92,7 @@ async def test_the_node_withdraws_gonoproxy_and_on_repairs_the_setup(ann: Machin
     assert (read_env_file(ann.goenv), await ann.repairs()) == (set_up, [])
     assert "removed GONOPROXY" not in (await ann.run("status")).out
     await ann.run("off")
-    assert (await ann.go_env("GOPROXY")).removesuffix(",direct") == other
+    assert await ann.go_env("GOPROXY") == template.format(node=own, other=other)
 
 
 @pytest.mark.parametrize("edits", [["GOPROXY=direct", "GONOPROXY=none"], [f"GOPROXY=http://127.0.0.1:9/{'a' * 32}"]])

@@ -40,6 +40,7 @@ COMMANDS = (
     JOIN,
     "init --yes",
     "setup",
+    "team setup --yes",
     "setup --strict",
     "setup --undo",
     "on",
@@ -99,6 +100,13 @@ async def settings(user: Machine, file: Path) -> dict[str, str]:
     return json.loads(await user.go_env("-json", *NAMES, GOENV=str(file)))
 
 
+async def extend_goproxy(user: Machine, own_file: Path, template: str) -> None:
+    print("GOPROXY", template)
+    for file in (user.goenv, own_file):
+        goproxy = template.format((await settings(user, file))["GOPROXY"])
+        await user.go_env("-w", f"GOPROXY={goproxy}", GOENV=str(file))
+
+
 async def check_on(user: Machine, own_file: Path) -> None:
     off = off_record.read_off_record(user.data)
     was_set_up = setup_record.read_setup_record(user.data) or (off and off.setup)
@@ -114,7 +122,7 @@ async def check_on(user: Machine, own_file: Path) -> None:
         assert first.startswith(f"{node.api}/")
         assert fallback in ("", own["GOPROXY"])
         assert not (fallback and go["GONOPROXY"] == "p2pmods")
-        assert setup_record.read_setup_record(user.data).upstream == own["GOPROXY"]
+        assert fallback or setup_record.read_setup_record(user.data).upstream == own["GOPROXY"]
         if any(swarm["name"] == "office" for swarm in node.get("swarms")["swarms"]):
             assert PRIVATE in go["GOPRIVATE"]
             assert PRIVATE in go["GONOSUMDB"]
@@ -137,7 +145,10 @@ async def test_on_leaves_nothing_to_repair_and_uninstall_leaves_the_users_settin
     for step in range(14):
         if step == 9:  # Further steps follow, so that `uninstall` meets a machine that has not been repaired.
             await check_on(ann, own_file)
-        elif chance.random() < 0.3:
+        elif chance.random() < 0.25:
+            entries = chance.sample(["{}", f"{ann.sandbox.upstream.url}/vendor{step}"], 2)
+            await extend_goproxy(ann, own_file, chance.choice(",|").join(entries))
+        elif chance.random() < 0.25:
             edit = manual_edit(chance, ann.sandbox.upstream.url)
             print("go env", *edit)
             for file in (ann.goenv, own_file):
