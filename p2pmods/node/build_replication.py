@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -105,6 +106,7 @@ def build_replication(
         from p2pmods.builds.replication.exchange import CatalogExchange
         from p2pmods.builds.replication.plan import Planner, Role
         from p2pmods.builds.replication.replicator import Replicator
+        from p2pmods.builds.replication.toolchains import ToolchainNeeds, ToolchainQuota, Toolchains
 
         def role(name: str) -> Role:
             is_agreed = name in swarms.replicating_teams()
@@ -112,8 +114,10 @@ def build_replication(
 
         exchange = CatalogExchange(config.data, swarms.meshes, context.limits.projects)
         budget = partial(_disk_budget, context)
+        needs = ToolchainNeeds(projects, context.environ, time.time, context.limits.projects)
+        toolchains = None if config.seed else Toolchains(needs, ToolchainQuota(time.time))
         planner = Planner(
-            projects, follower, extras, inventory, store, sumdb.client, core.privacy, budget, config.seed
+            projects, follower, extras, inventory, store, sumdb.client, core.privacy, budget, config.seed, toolchains
         )
         replicator = Replicator(
             exchange, planner, copier, gate, role=role, key=lambda: core.key.private, limits=context.limits.projects
@@ -132,6 +136,8 @@ def build_replication(
             copier,
             gate,
             extras=extras,
+            toolchains=lambda: () if replicator is None else replicator.plan.toolchains,
+            prover=ingest.prover,
             budget=partial(_own_budget, context, replicator),
             privacy=core.privacy,
             teammates=Teammates(swarms.meshes, lambda: replicator and replicator.catalog_cursors()),

@@ -31,7 +31,7 @@ from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.config.data_directory import NODE_FILE
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.project import find_go_files, read_sums
-from p2pmods.go.gocmd.toolchain_selection import LocalGo, needed_toolchain, toolchain_module
+from p2pmods.go.gocmd.toolchain_selection import LocalGo, deciding_line, needed_toolchain, toolchain_module
 from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
@@ -204,13 +204,13 @@ LOCAL = LocalGo("1.25.3", "linux", "amd64")
         ("go 1.21\ntoolchain go1.25.9", "go1.25.9"),
         ("go 1.21\ntoolchain go1.25.1", None),
         ("go 1.26.2\ntoolchain go1.26.1", "go1.26.2"),
-        ("go 1.26.2\ntoolchain default", "go1.26.2"),
+        ("go 1.26.2\ntoolchain default", None),
         ("", None),
     ],
 )
 def test_needed_toolchain_matches_the_choice_of_go(lines: str, needed: str | None) -> None:
     mod = parse_go_mod(f"module example.com/a\n{lines}\n".encode())
-    assert needed_toolchain([mod], LOCAL) == needed
+    assert needed_toolchain(deciding_line(None, [mod]), LOCAL) == needed
 
 
 @pytest.mark.parametrize(
@@ -228,7 +228,7 @@ def test_needed_toolchain_matches_the_choice_of_go(lines: str, needed: str | Non
 )
 def test_gotoolchain_can_select_or_forbid_a_toolchain(setting: str, needed: str | None) -> None:
     mod = parse_go_mod(b"module example.com/a\ngo 1.26.0\n")
-    assert needed_toolchain([mod], LOCAL, setting) == needed
+    assert needed_toolchain(deciding_line(None, [mod]), LOCAL, setting) == needed
 
 
 def test_a_toolchain_is_a_module_version_for_this_machine() -> None:

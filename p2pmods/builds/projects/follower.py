@@ -133,7 +133,8 @@ class Follower:
         else:
             self._projects.missing.add(directory)
         location = None if checkout is None else checkout.location
-        updated = self._projects.update(directory, tree.needs if tree.exists else None, tree.problem, location)
+        needs = tree.needs if tree.exists else None
+        updated = self._projects.update(directory, needs, tree.problem, location, tree.go_lines)
         watch = _Watch(tree.watched, started, (inputs, self._state(updated or project)), checkout)
         if tree.problem or (location is not None and not location.is_known):
             watch.retry_at = time.monotonic() + self._limits.reread_interval

@@ -27,6 +27,7 @@ from p2pmods.builds.projects.required_files import listed_files
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gomod.go_line import GoLine
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
@@ -42,7 +43,7 @@ from p2pmods.protocol.replication.needs import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.go.gomod.h1 import GoSum
@@ -96,6 +97,7 @@ class Committed:
 
     location: Location = UNKNOWN
     modules: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    go_lines: frozenset[GoLine] = frozenset()  # those that choose the toolchains of the fetched commits
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +119,7 @@ class KnownProject:
     fetched: tuple[Need, ...] = ()
     rest: tuple[Need, ...] = field(default=(), kw_only=True)
     modes: tuple[BuildMode, ...] = field(default=(), kw_only=True)
+    go_lines: frozenset[GoLine] = field(default=frozenset(), kw_only=True)  # those that choose its toolchains
     problem: str = field(default="", kw_only=True)
     location: Location = field(default=UNKNOWN, kw_only=True)
     committed: Committed = field(default_factory=Committed, kw_only=True)
@@ -326,16 +329,24 @@ class Projects:
             return self._teams
 
     def update(
-        self, directory: str, needs: Needs | None, problem: str = "", location: Location | None = None
+        self,
+        directory: str,
+        needs: Needs | None,
+        problem: str = "",
+        location: Location | None = None,
+        go_lines: Collection[GoLine] = (),
     ) -> KnownProject | None:
         """Replace the needs of a known project's working tree, its `problem` and its `location`, and return it.
 
         None keeps the present value. With a problem, the needs and the location are added to instead.
+        `go_lines` belong to `needs`, and the earlier ones stay if a problem has left none.
         """
 
         def change(old: KnownProject) -> KnownProject:
             new = _with_earlier(needs, old) if needs is not None and problem else needs
             changed = replace(self._with_needs(old, new), problem=problem)
+            if needs is not None and (go_lines or not problem):
+                changed = replace(changed, go_lines=frozenset(go_lines))
             if location is None:
                 return changed
             is_complete = location.is_known and not problem
@@ -501,10 +512,12 @@ def _to_json(saved: _Saved) -> dict[str, Any]:
             "toolchain": project.settings.toolchain,
             **{name: encode_numbers(getattr(project, name), numbers) for name in _NEED_LISTS},
             "modes": [mode.to_json() for mode in project.modes],
+            "go_lines": sorted(project.go_lines),
             "problem": project.problem,
             "rest": rests.setdefault(project.rest, len(rests)),
             "location": project.location.to_json(),
             "committed_location": project.committed.location.to_json(),
+            "committed_go_lines": sorted(project.committed.go_lines),
             "committed_modules": {name: sorted(paths) for name, paths in project.committed.modules.items()},
         }
         for project in saved.projects
@@ -560,9 +573,14 @@ def _parse(saved: Any) -> _Saved:
             bytes.fromhex(item["id"]).ljust(_ID_SIZE)[:_ID_SIZE],
             rest=rests[item["rest"]] if "rest" in item else (),
             modes=tuple(map(BuildMode.from_json, item.get("modes", ()))) or (plain,),
+            go_lines=_parse_go_lines(item.get("go_lines", ())),
             problem=str(item.get("problem", "")),
             location=Location.from_json(item.get("location")),
-            committed=Committed(Location.from_json(item.get("committed_location")), modules),
+            committed=Committed(
+                Location.from_json(item.get("committed_location")),
+                modules,
+                _parse_go_lines(item.get("committed_go_lines", ())),
+            ),
         )
 
     projects = list(map(parse_project, saved["projects"]))
@@ -572,6 +590,10 @@ def _parse(saved: Any) -> _Saved:
         exclusions = [Exclusion(str(name), is_removed=True) for name in saved["removed"]]
         exclusions += [Exclusion(project.real_path, is_removed=False) for project in projects if project.is_local]
     return _Saved(projects, exclusions, {name: Patterns(str(text)) for name, text in saved.get("teams", {}).items()})
+
+
+def _parse_go_lines(saved: Any) -> frozenset[GoLine]:
+    return frozenset(GoLine(str(directive), str(version)) for directive, version in saved)
 
 
 def _parse_first_format(item: Any) -> KnownProject:

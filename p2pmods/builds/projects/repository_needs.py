@@ -25,6 +25,7 @@ from p2pmods.builds.projects.refs import next_to_merge, worth_keeping
 from p2pmods.builds.projects.registry import Committed, Needs
 from p2pmods.builds.projects.required_files import toolchain_for
 from p2pmods.go.gocmd.project import load_go_sum, without_replaced
+from p2pmods.go.gocmd.toolchain_selection import deciding_line
 from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.repository import Repository
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
+    from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.protocol.replication.needs import Need
 
 MAX_MODULES: Final = 2000  # distinct states of go.mod and go.sum that are read from one repository
@@ -88,6 +90,7 @@ class RepositoryNeeds:
         problems_before = len(problems)
         watched: list[Path] = []
         fetched: list[Need] = []
+        go_lines: set[GoLine] = set()
         rest: list[Need] = []
         paths: dict[str, frozenset[str]] = {}
         location = checkout.location
@@ -98,7 +101,9 @@ class RepositoryNeeds:
             try:
                 refs = await reader.refs()
                 chosen = await trio.to_thread.run_sync(partial(worth_keeping, refs, now=time.time()))
-                fetched += await _read_fetched(reader, next_to_merge(refs), checkout, problems)
+                for needs, lines in await _read_fetched(reader, next_to_merge(refs), checkout, problems):
+                    fetched += needs.listed
+                    go_lines |= lines
                 rest += await self._read_rest(reader, cache, chosen, project, checkout)
                 name = checkout.names[repository] or project.real_path
                 paths[name] = cache.paths.union(paths.get(name, ()))
@@ -110,6 +115,7 @@ class RepositoryNeeds:
             watched += repository.watched_files([*remotes, *(ref.name for ref in (*chosen, *next_to_merge(refs)))])
         if len(problems) > problems_before:
             fetched += project.fetched
+            go_lines |= project.committed.go_lines
             location = location.after(project.committed.location)
             paths = {**project.committed.modules, **paths}
         await trio.to_thread.run_sync(
@@ -117,7 +123,7 @@ class RepositoryNeeds:
             project.directory,
             tuple(dict.fromkeys(fetched))[:MAX_NEEDS],
             tuple(dict.fromkeys(rest))[:MAX_REST],
-            Committed(location, paths),
+            Committed(location, paths, frozenset(go_lines)),
         )
         return watched
 
@@ -173,17 +179,17 @@ class RepositoryNeeds:
 
 async def _read_fetched(
     reader: CommitReader, refs: Sequence[Ref], checkout: Checkout, problems: list[UserError]
-) -> list[Need]:
+) -> list[tuple[Needs, set[GoLine]]]:
     top = reader.repository.top
     root = checkout.root.relative_to(top).as_posix() if checkout.root.is_relative_to(top) else None
     modules = [path.relative_to(top).as_posix() for path in checkout.modules[reader.repository]]
-    fetched: list[Need] = []
+    fetched = []
     for commit in dict.fromkeys(ref.target for ref in refs):
         try:
             files = await reader.go_files(commit, modules, root)
             if checkout.is_vendored:
                 files = {name: data for name, data in files.items() if not name.endswith(".sum")}
-            fetched += (await trio.to_thread.run_sync(_needs_in, files, checkout)).listed
+            fetched.append(await trio.to_thread.run_sync(_needs_in, files, checkout))
         except UserError as error:
             problems.append(error)
     return fetched
@@ -223,7 +229,7 @@ class _Collector:
             files = {"go.mod": blobs.get(module.mod_blob, b""), "go.sum": b"\n".join(lines)}
             self.paths |= module_paths(files["go.mod"])
             with suppress(UserError):
-                listed, build = _needs_in(files, self._checkout)
+                (listed, build), _ = _needs_in(files, self._checkout)
                 self._needs |= {need: False for need in listed if need not in self._needs}
                 self._needs |= dict.fromkeys(build, True)
                 self._lines.update(map(_go_sum_line, listed))
@@ -234,8 +240,8 @@ def _go_sum_line(need: Need) -> bytes:
     return f"{module.path} {module.version}{'' if need.is_zip else '/go.mod'} {need.h1}".encode()
 
 
-def _needs_in(files: Mapping[str, bytes], checkout: Checkout) -> Needs:
-    """Return the needs of a project's committed go.mod, go.work and go.sum files. Blocks. Raises UserError."""
+def _needs_in(files: Mapping[str, bytes], checkout: Checkout) -> tuple[Needs, set[GoLine]]:
+    """Return the needs and deciding lines of committed go.mod, go.work and go.sum files. Blocks. Raises UserError."""
     try:
         parsed = {name: parse_go_mod(data, is_main=True) for name, data in files.items() if not name.endswith(".sum")}
     except MalformedData as error:
@@ -245,4 +251,6 @@ def _needs_in(files: Mapping[str, bytes], checkout: Checkout) -> Needs:
     lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum"))
     sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
     _, toolchain = toolchain_for(work, mods, checkout.environ, checkout.local_go())
-    return Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)
+    needs = Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)
+    builds = [[mod] for mod in mods] if work is None else [mods]  # Teammates lack a go.work that is not committed.
+    return needs, {line for build in builds if (line := deciding_line(work, build))}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
@@ -11,7 +11,15 @@ from p2pmods.base.errors import InvalidPath, InvalidVersion, UserError
 from p2pmods.base.system.programs import look_path
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.go.gocmd.settings import GoSettings
-from p2pmods.go.gocmd.toolchain_selection import LocalGo, local_go, needed_toolchain, no_go, toolchain_module
+from p2pmods.go.gocmd.toolchain_selection import (
+    LocalGo,
+    deciding_line,
+    local_go,
+    needed_toolchain,
+    no_go,
+    toolchain_module,
+    toolchain_name,
+)
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.module import FileKey, FileKind
 
@@ -20,6 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.go.gocmd.project import Project
+    from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.modfile import ModFile
 
@@ -119,13 +128,18 @@ def toolchain_for(
     work: ModFile | None, mods: list[ModFile], environ: Mapping[str, str], local: LocalGo
 ) -> tuple[str | None, FileKey | None]:
     """Like `required_toolchain`, given the parsed go.work, if there is one."""
-    if work is not None:  # In a workspace, only the toolchain line of go.work counts.
-        mods = [work, *(replace(mod, toolchain=None) for mod in mods)]
-    name = needed_toolchain(mods, local, GoSettings(environ).get("GOTOOLCHAIN"))
-    if name is None or look_path(name, environ):
-        return None, None
+    file = toolchain_zip(deciding_line(work, mods), local, GoSettings(environ).get("GOTOOLCHAIN"), environ)
+    return (None, None) if file is None else (toolchain_name(file.module), file)
+
+
+def toolchain_zip(line: GoLine | None, local: LocalGo, setting: str, environ: Mapping[str, str]) -> FileKey | None:
+    """Return the zip that `go` would download if GOTOOLCHAIN is `setting`, or None. Raises UserError."""
+    name = needed_toolchain(line, local, setting)
+    is_path_only = setting.rpartition("+")[2] == "path"
+    if name is None or is_path_only or look_path(name, environ):
+        return None
     try:
-        return name, FileKey(toolchain_module(name, local), FileKind.ZIP)
+        return FileKey(toolchain_module(name, local), FileKind.ZIP)
     except (InvalidPath, InvalidVersion) as error:
         raise UserError(f"invalid toolchain {name}: {error}") from error
 

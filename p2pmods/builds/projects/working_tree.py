@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, UserError, describe_error
 from p2pmods.builds.projects.registry import Needs
-from p2pmods.builds.projects.required_files import check_consistency, required_toolchain
+from p2pmods.builds.projects.required_files import check_consistency, toolchain_for
 from p2pmods.go.gocmd.build_mode import BuildMode
-from p2pmods.go.gocmd.project import GoFiles, used_directories
+from p2pmods.go.gocmd.project import GoFiles, load_go_mod, used_directories
+from p2pmods.go.gocmd.toolchain_selection import deciding_line
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.semver import sort_key
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.go.gocmd.project import Project
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
+    from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.go.gomod.module import FileKey
 
 _PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor", "vendor/modules.txt")
@@ -40,6 +42,7 @@ class WorkingTree:
     modules: list[Path] = field(default_factory=list)  # the directories of its main modules
     builds: set[GoFiles] = field(default_factory=set)  # the files of each mode
     go: LocalGo | None = None  # the `go` command that built it last
+    go_lines: set[GoLine] = field(default_factory=set)  # the deciding line of each mode
 
 
 def read_working_tree(
@@ -64,7 +67,10 @@ def read_working_tree(
             tree.modules += [directory] if files.work is None else used_directories(files.work)
             project = read(files)
             go = commands.get(mode) or tree.go or installed()
-            _, toolchain = required_toolchain(files, project.mods, mode.environ(environ), go)
+            work = None if files.work is None else load_go_mod(files.work)
+            if (line := deciding_line(work, project.mods)) is not None:
+                tree.go_lines.add(line)
+            _, toolchain = toolchain_for(work, project.mods, mode.environ(environ), go)
             tree.needs = tree.needs.union(needs_of(project, toolchain))
             check_consistency(project)
         except UserError as error:

@@ -5,6 +5,7 @@ projects and copies the teammates' ones:
 
 - `exchange.py` gossips the members' catalogs, and `team.py` saves them.
 - `plan.py` works out what to announce and what to keep, using the rules in `p2pmods.protocol.replication`.
+- `toolchains.py` chooses the Go toolchains that this machine would need for them, which `keeper.py` fetches.
 - `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
 
 `extras.py` lists the files that are kept besides those of projects, and `private_copies.py` evicts private ones.

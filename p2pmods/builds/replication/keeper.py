@@ -3,6 +3,8 @@
 A file in Go's module cache is linked into the store, so that it survives `go clean -modcache`. Any other comes from
 teammates, the bucket or a proxy. Nobody is at the terminal, so version control and credential commands never run.
 
+The toolchains for teammates' projects come next, because often no teammate has them.
+
 The files in `extras.py` come last, and only as far as there is room. Anyone who can push a branch decides what a
 repository needs, so there is also a daily limit on their downloads. Often nobody has built the private versions
 on a bot's branches, so the team is asked for those only when a catalog lists them.
@@ -24,6 +26,7 @@ from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.semver import sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.fetch.request import FetchRequest
@@ -44,6 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy, PrivacyDecision
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.fetcher import Fetcher
+    from p2pmods.proxy.ingest.prover import Prover
 
 _DAY: Final = 86400  # seconds
 _REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
@@ -74,6 +78,7 @@ class Keeper:
 
     `is_online` returns whether the upstream seems to be reachable. `budget` returns the bytes that this machine's
     own files may take, down to a given demand. `problem` says why files of the projects are left missing.
+    `toolchains` returns the zips to download for teammates' projects.
     """
 
     def __init__(
@@ -85,6 +90,8 @@ class Keeper:
         gate: CopyGate,
         *,
         extras: Extras,
+        toolchains: Callable[[], tuple[Need, ...]],
+        prover: Prover,
         budget: Callable[[Demand], float],
         privacy: Privacy,
         teammates: Teammates,
@@ -98,6 +105,8 @@ class Keeper:
         self._copier = copier
         self._gate = gate
         self._extras = extras
+        self._toolchains = toolchains
+        self._prover = prover
         self._budget = budget
         self._privacy = privacy
         self._teammates = teammates
@@ -180,7 +189,7 @@ class Keeper:
                 tasks.start_soon(work)
 
     def _wishes(self) -> object:
-        return self._projects.version, self._extras.used_files.version, self._overruled_count
+        return self._projects.version, self._extras.used_files.version, self._toolchains(), self._overruled_count
 
     def _is_limited(self) -> bool:
         return any(size <= 0 for size in self._allowance.values())
@@ -213,6 +222,9 @@ class Keeper:
             required |= (missing.keys() & project.fetched).difference(project.listed)
         in_order = sorted(missing, key=missing.__getitem__)
         own = {need.key: _Missing(need.h1, need in required, decisions[need]) for need in in_order}
+        for need in self._toolchains():
+            decision = self._privacy.for_project((), need.path)
+            own.setdefault(need.key, _Missing("", True, decision, Demand.KEPT_FOR_TEAM))
         return own | {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
 
     def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[FileKey, _Missing]:
@@ -244,7 +256,7 @@ class Keeper:
 
         if not is_wanted():
             return
-        problem = await self._gate.wait_turn(for_others=False)
+        problem = await self._gate.wait_turn(for_others=demand is Demand.KEPT_FOR_TEAM)
         if demand is Demand.OWN:
             self.problem = problem
         # Decide again, because a command may have overruled the project's patterns during the wait.
@@ -287,6 +299,9 @@ class Keeper:
                 return self._inventory.pinned_size(key, h1) or 0
             if key.kind is FileKind.ZIP:
                 await self._copier.copy_own_zip(key)
+        if is_toolchain(key.module.path) and not await self._prover.expected_hashes(key):
+            # Without its checksum record, each attempt would download the large zip and then discard it.
+            raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, ())
         return (await self._fetcher.get(request)).size
 
 

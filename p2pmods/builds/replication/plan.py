@@ -9,7 +9,9 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.builds.replication.audience import Audience
+from p2pmods.go.gocmd.toolchain_selection import may_cause_switch
 from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
+from p2pmods.protocol.replication.go_lines import encode_go_lines
 from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED
 from p2pmods.protocol.replication.needs import MAX_LINE, MAX_NEEDS, Need
 from p2pmods.protocol.replication.placement import Candidate, choose, split
@@ -23,7 +25,9 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.inventory import Inventory, KeptFile
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.replication.extras import Extras
+    from p2pmods.builds.replication.toolchains import Toolchains
     from p2pmods.config.privacy import Privacy
+    from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.protocol.replication.messages import Catalog
     from p2pmods.sources.sumdb_client.interface import SumdbClient
     from p2pmods.store.store import Store
@@ -58,6 +62,15 @@ class TeamView:
         """The members that claim to have each set completely, by the set's prefix."""
         return keepers(self.members, self.tag)
 
+    def teammates_projects(self) -> list[tuple[str, ProjectSet]]:
+        """Return the sets of the other members' projects, each with its member."""
+        return [
+            (node, self.sets[summary.digest])
+            for node, catalog in self.members.items()
+            for summary in catalog.announcement.sets
+            if summary.is_project and node != self.node
+        ]
+
 
 class Job(NamedTuple):
     """The files of one set that are still to be copied, and the online teammates that claim to have the set."""
@@ -78,9 +91,10 @@ class _Offer(NamedTuple):
 
 
 class TeamCopies(NamedTuple):
-    """The teammates that have all files in `build`, which a project needed when the plan was made."""
+    """The teammates that have all files for a project's `build` and `go_lines` as they were for the plan."""
 
     build: tuple[Need, ...]
+    go_lines: frozenset[GoLine]
     online: int
     total: int
     is_partial: bool
@@ -97,7 +111,7 @@ class Plan:
     `demand` has the zips that the team needs, by name. `for_others` has the bytes that this node keeps only for
     teammates, and `room` is what is left of its budget. `private` has the private files among them, the most
     important first, each with a member that needs it. `partners` are the members that still take part in replication
-    with this node.
+    with this node. `toolchains` are the zips to download for their projects.
     """
 
     announced: dict[str, dict[bytes, ProjectSet]] = field(default_factory=dict)
@@ -109,6 +123,7 @@ class Plan:
     private: dict[Need, str] = field(default_factory=dict)
     partners: set[str] = field(default_factory=set)
     copies: dict[str, TeamCopies] = field(default_factory=dict)
+    toolchains: tuple[Need, ...] = ()
     kept: int = 0
     skipped: int = 0
 
@@ -116,7 +131,8 @@ class Plan:
         """Count the machines of which any one is enough to build the project. This one counts if it `is_ready`."""
         if (copies := self.copies.get(project.directory)) is None:
             return None
-        is_enough = not copies.is_partial and not project.problem and copies.build == project.build
+        is_current = (copies.build, copies.go_lines) == (project.build, project.go_lines)
+        is_enough = is_current and not copies.is_partial and not project.problem
         return {
             "online": is_ready + (copies.online if is_enough else 0),
             "total": is_ready + (copies.total if is_enough else 0),
@@ -138,6 +154,7 @@ class Planner:
     privacy: Privacy
     budget: Callable[[], float]
     is_seed: bool
+    toolchains: Toolchains | None = None  # None on a machine where nobody builds
 
     def plan(self, teams: Sequence[TeamView]) -> Plan:
         """Return the plan for these teams. Raises StoreError."""
@@ -181,7 +198,8 @@ class Planner:
         for project, needs in shared:
             decide = cache(partial(self.privacy.for_project, project.settings.private))
             entries = {need: entry for need in needs if (entry := entry_for(need)) and decide(need.path).is_allowed}
-            sets[project.id] = ProjectSet.of(entries.values())
+            go_lines = filter(may_cause_switch, sorted(project.go_lines | project.committed.go_lines))
+            sets[project.id] = ProjectSet.of([*entries.values(), *encode_go_lines(go_lines)])
             if not all(need in entries and entries[need].size for need in project.build):
                 partial_ids.add(project.id)
         # Even in a large team, these sets must leave the team's quota to the projects.
@@ -210,6 +228,7 @@ class Planner:
                 nodes = others.get(found.prefix, set()) if found else set()
                 copies = TeamCopies(
                     project.build,
+                    project.go_lines,
                     online=len(nodes & team.online),
                     total=len(nodes),
                     is_partial=found is None or project.id in partial_ids,
@@ -265,7 +284,42 @@ class Planner:
             plan.demand = {name: demand for name in kept if name.endswith(".zip")} | plan.demand
             _add_jobs(plan, chosen, here)
             if demand is Demand.KEPT_FOR_TEAM:
-                _count_projects(plan, level, chosen, here)
+                skipped = {offer.item for offer in level.values()} - {offer.item for offer in chosen.values()}
+                lacking = self._place_toolchains(plan, teams, skipped, counted)
+                _count_projects(plan, level, chosen, here, lacking)
+
+    def _place_toolchains(
+        self, plan: Plan, teams: Sequence[TeamView], skipped: Container[ProjectSet], counted: dict[str, Need]
+    ) -> set[bytes]:
+        """Add the toolchains for the projects that are not `skipped` to the plan, and to the `counted` files.
+
+        Return the digests of the sets whose toolchain this machine lacks. They do not count as complete.
+        """
+        if self.toolchains is None:
+            return set()
+        projects = [project for team in teams if team.role.announces for project in team.teammates_projects()]
+        own = [item for sets in plan.announced.values() for name, item in sets.items() if name not in _DEMANDS]
+        needed = self.toolchains.needs.of({*own, *(item for _, item in projects)})
+        here = self.inventory.find(set[Need]().union(*filter(None, needed.values())))
+        being_copied = {(job.digest, need.name) for job in plan.jobs if job.holders for need in job.missing}
+        wanted: dict[str, set[Need]] = {}
+        for member, item in projects:
+            for need in needed[item] or ():
+                is_provided = (item.digest, need.name) in being_copied or (need in here and need.name in counted)
+                if item not in skipped and not is_provided and not self.inventory.is_refused(need.name):
+                    wanted.setdefault(member, set()).add(need)
+        chosen = self.toolchains.quota.choose(wanted, here, plan.room)
+        plan.toolchains = tuple(need for need in chosen if need not in here)
+        for need, size in chosen.items():
+            if need.name not in counted:
+                counted[need.name] = need
+                plan.demand[need.name] = Demand.KEPT_FOR_TEAM
+                plan.for_others[Demand.KEPT_FOR_TEAM] += size
+                plan.room -= size
+        lacking = {item.digest for item, zips in needed.items() if zips is None or not zips.issubset(here)}
+        for name, sets in plan.complete.items():
+            plan.complete[name] = [item for item in sets if item.digest not in lacking]
+        return lacking
 
     def _find_offers(self, plan: Plan, teams: Sequence[TeamView]) -> tuple[dict[Candidate, _Offer], set[Need]]:
         """Return the teammates' sets that this node may keep, and the announced files that it has."""
@@ -320,18 +374,23 @@ def _add_jobs(plan: Plan, chosen: Mapping[Candidate, _Offer], here: set[Need]) -
             if need.h1:
                 plan.private.setdefault(need, candidate.node)
         if missing := candidate.needs - here:
-            online = team.online.intersection(team.holders.get(item.prefix, ())) - team.spared
+            holders = {candidate.node, *team.holders.get(item.prefix, ())}  # The announcer may only lack a toolchain.
+            online = team.online.intersection(holders) - team.spared
             job = jobs.get(item.digest) or Job(team.name, item.digest, frozenset(), online, demand)
             jobs[item.digest] = job._replace(missing=job.missing | missing)
     plan.jobs = list(jobs.values())
 
 
 def _count_projects(
-    plan: Plan, offers: Mapping[Candidate, _Offer], chosen: Mapping[Candidate, _Offer], here: set[Need]
+    plan: Plan,
+    offers: Mapping[Candidate, _Offer],
+    chosen: Mapping[Candidate, _Offer],
+    here: set[Need],
+    lacking: set[bytes],
 ) -> None:
     """Count the teammates' projects. The zips of the skipped ones are still more useful than other files."""
     digests = {offer.item.digest for offer in chosen.values()}
-    plan.kept = len(digests) - len(plan.jobs)
+    plan.kept = len(digests - lacking - {job.digest for job in plan.jobs})
     plan.skipped = len({offer.item.digest for offer in offers.values()} - digests)
     skipped = frozenset[Need]().union(*(candidate.needs for candidate in offers if candidate not in chosen))
     plan.demand = {need.name: Demand.ANNOUNCED for need in skipped & here if need.is_zip} | plan.demand

@@ -116,7 +116,7 @@ class Replicator:
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
         wishes = planner.projects.version, planner.extras.used_files.version
         local = wishes, planner.inventory.version, planner.privacy.state, self._private_changes
-        return teams and (teams, local, hour)
+        return teams and (teams, local, hour, planner.toolchains and planner.toolchains.needs.state)
 
     async def _replan(self) -> None:
         teams, projects, before = self._teams(), self._planner.projects, self.plan

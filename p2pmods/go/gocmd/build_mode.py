@@ -17,7 +17,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 from p2pmods.go.gocmd.settings import GoSettings
-from p2pmods.go.gocmd.toolchain_selection import LocalGo, local_go, newest
+from p2pmods.go.gocmd.toolchain_selection import FIRST_SWITCHING_GO, LocalGo, local_go, newest
 from p2pmods.go.gomod.module import escape_path, escape_version
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.go.gomod.patterns import Patterns
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters
 _MAX_VERSION_FILE_SIZE: Final = 4096  # bytes
 _LOCAL_PROXY: Final = re.compile(r"[/@](127\.0\.0\.1|localhost|\[::1\]):\d+")
-_FIRST_SWITCHING_GO: Final = "1.21.0"  # the first release that can run another toolchain
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -177,7 +176,7 @@ def _started_go(program: Path | None, environ: Mapping[str, str]) -> tuple[Local
     if go and on_path and (running is None or newest([on_path.version, running.version]) != on_path.version):
         return on_path, str(guess_goroot(go))
     # If it is running, it has switched to a downloaded toolchain, from a release that left no trace.
-    return running and replace(running, version=_FIRST_SWITCHING_GO), ""
+    return running and replace(running, version=FIRST_SWITCHING_GO), ""
 
 
 def _go_in(goroot: Path) -> LocalGo | None:

@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from p2pmods.builds.projects import follower
-from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.registry import BuildSettings, Projects
 from simulations.virtual.git_repos import git
 from tests.builds.projects.desk import contents, module
 from tests.builds.projects.samples import write_files
@@ -73,6 +74,17 @@ async def test_workspace_outside_any_repository_follows_those_of_its_modules(des
     (desk.home / "go.work").write_text("go 1.21\nuse ./clone\n")
     desk.push_and_fetch(module(2))
     assert (await desk.versions("listed"), await desk.versions()) == ([1], [2])
+
+
+async def test_go_lines_of_the_tree_and_of_fetched_commits_survive_a_conflict_and_a_restart(desk):
+    desk.start(module(1, go="1.23"))
+    desk.push_and_fetch(module(1, go="1.24.1"))
+    await desk.versions()
+    (desk.clone / "go.mod").write_text("require (\n<<<<<<< HEAD\n")
+    await desk.versions()
+    (project,) = Projects(desk.projects._file.parent, lambda: 0, ProjectLimits()).all()
+    assert project.problem
+    assert (project.go_lines, project.committed.go_lines) == ({("go", "1.23")}, {("go", "1.24.1")})
 
 
 async def test_toolchain_of_a_commit_is_needed_unless_the_project_was_built_with_the_local_one(desk):

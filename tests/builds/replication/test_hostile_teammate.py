@@ -1,4 +1,4 @@
-"""A teammate's announcement is untrusted: it causes no download from the upstream, and fills no disk."""
+"""A teammate's announcement is untrusted: it causes no download of a module from the upstream, and fills no disk."""
 
 from __future__ import annotations
 
