@@ -20,8 +20,8 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `sleeper`: `suspend_resume.py`.
 
 `netns.py` builds the network, and `machines.py` runs nodes and `go` on it. `upstream.py`, `code_host.py`,
-`ssh_host.py`, `name_server.py` and `sumdb.py` are the servers. The `*_node.py` modules run p2pmods with one part
-patched.
+`github.py`, `ssh_host.py`, `name_server.py` and `sumdb.py` are the servers. The `*_node.py` modules run p2pmods with
+one part patched.
 
 A "storm" is a run in which all machines download the same project at the same time. The fields of the result classes
 are the keys of the `--json` output.

@@ -271,10 +271,11 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     if options.real:
         catalog = real_catalog(options.cache, os.environ, options.upstream)
     else:
-        catalog = synthetic_catalog(base / "catalog")
+        catalog = synthetic_catalog(base / "catalog", _go())
     plan = day_runner.make_plan(base / "programs", catalog, _go(), options.steps, options.checkout, options.older)
     parts = _chosen(options.only, {name: name for name in ("twin", "outage")})
     plan = replace(plan, episodes=plan.episodes if "twin" in parts else (), has_outage="outage" in parts)
+    plan = replace(plan, tasks=_chosen(options.tasks, {name: name for name in day_runner.task_names()}))
     days = []
     for day in day_runner.run_days(plan, base, range(options.seed, options.seed + options.days), options.jobs):
         print(day.describe(), flush=True)
@@ -511,6 +512,7 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
     )
+    add("--tasks", metavar="NAME,…", help="do only these tasks beside the twin in `day` (default: all)")
     add("--real", action="store_true", help="use real modules in `day`, `workshop` or `crowd`, not generated ones")
     add("--laptops", metavar="KIND,…", help=f"use these laptops in `workshop`: {', '.join(Laptop)} (default: all)")
     add("--students", type=int, default=30, metavar="N", help="run N students in `crowd` (default: %(default)s)")

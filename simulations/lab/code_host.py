@@ -35,11 +35,12 @@ class CodeHost(ThreadingHTTPServer):
     """An HTTP server for the Git repositories in the directory `repositories`."""
 
     daemon_threads = True
+    request_queue_size = 128
 
-    def __init__(self, repositories: Path, certificate: Path | None, address: str) -> None:
+    def __init__(self, repositories: Path, certificate: Path | None, address: str, handler: type[GitHandler]) -> None:
         """Listen on `address`, with TLS if `certificate` is given."""
         # Bound only within this namespace.
-        super().__init__((address, PORT if certificate else INSECURE_PORT), _Handler)
+        super().__init__((address, PORT if certificate else INSECURE_PORT), handler)
         if certificate is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(certificate)
@@ -47,7 +48,7 @@ class CodeHost(ThreadingHTTPServer):
         self.repositories = repositories
 
 
-class _Handler(BaseHTTPRequestHandler):
+class GitHandler(BaseHTTPRequestHandler):
     """Handles `go-import` discovery and Git's smart HTTP protocol."""
 
     protocol_version = "HTTP/1.1"
@@ -112,9 +113,12 @@ class _Handler(BaseHTTPRequestHandler):
         """Log nothing. The scenarios observe the client side."""
 
 
-def serve(repositories: Path, certificate: Path, address: str = "0.0.0.0") -> None:
+def serve(
+    repositories: Path, certificate: Path, address: str = "0.0.0.0", *, handler: type[GitHandler] = GitHandler
+) -> None:
     """Serve over HTTPS and HTTP until the process is stopped."""
-    host, insecure = CodeHost(repositories, certificate, address), CodeHost(repositories, None, address)
+    host = CodeHost(repositories, certificate, address, handler)
+    insecure = CodeHost(repositories, None, address, handler)
     Thread(target=insecure.serve_forever, daemon=True).start()
     print("ready", flush=True)
     host.serve_forever()

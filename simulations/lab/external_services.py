@@ -14,7 +14,7 @@ import trustme
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, python
-from simulations.lab import code_host, sumdb
+from simulations.lab import code_host, github, sumdb
 from simulations.lab.machines import PROCESS_TIMEOUT
 from simulations.lab.netns import UPSTREAM
 
@@ -104,10 +104,10 @@ def running_code_host(lab: Lab, base: Path, environ: Mapping[str, str]) -> Itera
     """Serve `base`/repositories. Yield the process, and the variables that make programs trust it."""
     base.mkdir(parents=True)
     authority = trustme.CA()
-    certificate = authority.issue_cert(CODE_HOST)
+    certificate = authority.issue_cert(CODE_HOST, github.GITHUB)
     authority.cert_pem.write_to_path(str(base / "ca.pem"))
     certificate.private_key_and_cert_chain_pem.write_to_path(str(base / "host.pem"))
-    arguments = ["simulations.lab.code_host", str(base / "repositories"), str(base / "host.pem")]
+    arguments = [github.__name__, str(base / "repositories"), str(base / "host.pem")]
     with _service(lab, arguments, environ) as host:
         yield host, {"SSL_CERT_FILE": str(base / "ca.pem"), "GIT_SSL_CAINFO": str(base / "ca.pem")}
 

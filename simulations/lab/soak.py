@@ -138,7 +138,7 @@ class _Work:
 
 def run(lab: Lab, base: Path, go: Path, checkout: Path, commands: int, minutes: float) -> list[Check]:
     """Run at least `commands` commands with the p2pmods in `checkout`, spread over at least `minutes`."""
-    catalog = synthetic_catalog(base / "catalog")
+    catalog = synthetic_catalog(base / "catalog", go)
     go = copy_go(go, base / "go", catalog.sumdb_key)
     checkout = copy_checkout(checkout, base / "checkout", catalog.sumdb_key)
     environ = base_environ(go) | {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(base / "bytecode")}

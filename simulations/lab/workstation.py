@@ -23,13 +23,14 @@ if TYPE_CHECKING:
 
 TEAM: Final = "office"
 COMMAND_TIMEOUT: Final = 600.0  # Seconds. The first build compiles part of the standard library.
-# The user's Go settings before p2pmods is installed.
-_GO_ENV_FILE: Final = f"GOPROXY={UPSTREAM_URL},direct\nGOFLAGS=-modcacherw\nGOTOOLCHAIN=local\nCGO_ENABLED=0\n"
 _EXCLUDED_PREFIXES: Final = ("GO", "XDG_", "DBUS_")  # The real user's Go settings, directories and service manager.
 
 
 class Workstation(Machine):
     """A machine with an empty home directory. Its p2pmods commands and their output are appended to `transcript`."""
+
+    # The user's Go settings before p2pmods is installed.
+    go_env_file = f"GOPROXY={UPSTREAM_URL},direct\nGOFLAGS=-modcacherw\nGOTOOLCHAIN=local\nCGO_ENABLED=0\n"
 
     def __init__(
         self, host: Host, directory: Path, go: Path, environ: Mapping[str, str], checkout: Path = ROOT
@@ -39,7 +40,7 @@ class Workstation(Machine):
         self.transcript = directory.parent / "transcript.txt"
         (directory / "tmp").mkdir()
         (directory / ".config/go").mkdir(parents=True)
-        (directory / ".config/go/env").write_text(_GO_ENV_FILE)
+        (directory / ".config/go/env").write_text(self.go_env_file)
         (directory / ".gitconfig").write_text(f"[user]\nname = {self.name}\nemail = {self.name}@example.com\n")
 
     @property
@@ -55,12 +56,16 @@ class Workstation(Machine):
         places = {"HOME": self.directory, "TMPDIR": self.directory / "tmp", "PYTHONPATH": self.checkout}
         return {**inherited, **{name: str(path) for name, path in places.items()}, "P2PMODS_LOG": "debug"}
 
+    def command(self, *arguments: str) -> list[str]:
+        """Return the command line that runs `arguments` as the machine's user."""
+        return self.host.command(*arguments)
+
     def go(self, *arguments: str) -> list[str]:
         """Return the command line that runs `go` as a shell's child.
 
         Older nodes examine each process only once, and would miss one that becomes `go` after a series of execs.
         """
-        return self.host.command("sh", "-c", '"$@"; exit', "sh", str(self._go), *arguments)
+        return self.command("sh", "-c", '"$@"; exit', "sh", str(self._go), *arguments)
 
     def p2pmods(
         self,
@@ -73,7 +78,7 @@ class Workstation(Machine):
 
         If `check` is true, raises BenchFailed if the command fails.
         """
-        command = self.host.command(*python("-m", "p2pmods", *arguments))
+        command = self.command(*python("-m", "p2pmods", *arguments))
         done = self._run(command, self.directory if program is None else self._copy(program), environ)
         status = f"[exit status {done.returncode}]\n" if done.returncode else ""
         with self.transcript.open("a") as file:
@@ -84,7 +89,7 @@ class Workstation(Machine):
 
     def succeeds(self, *arguments: str, directory: Path) -> bool:
         """Return whether p2pmods exits with status 0 in `directory`."""
-        return self._run(self.host.command(*python("-m", "p2pmods", *arguments)), directory).returncode == 0
+        return self._run(self.command(*python("-m", "p2pmods", *arguments)), directory).returncode == 0
 
     def run_go(self, *arguments: str) -> None:
         """Run `go` outside any module. Raises BenchFailed if it fails."""
@@ -94,7 +99,7 @@ class Workstation(Machine):
 
     def shell(self, line: str, directory: Path, *, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a command line in `directory`. If `check` is true, raises BenchFailed if it fails."""
-        done = self._run(self.host.command("sh", "-c", f"{line}; exit"), directory)
+        done = self._run(self.command("sh", "-c", f"{line}; exit"), directory)
         if check and done.returncode:
             raise BenchFailed(f"{self.name}: {line}: {done.stdout.strip()[-600:]}")
         return done

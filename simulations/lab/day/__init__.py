@@ -4,5 +4,8 @@ Start with `runner.py`. `catalog.py` has the public modules, `site.py` the machi
 day and the record of it, and `outage.py` the checks that follow from that record.
 
 `twin.py` runs one member's commands with `go` alone too, and `twin_rules.py` compares the results. `troubled_work.py`
-gives that member more work, with the repositories of `monorepo.py` and the faults of `trouble.py`.
+gives that member more work, with the repositories of `monorepo.py` and the faults of `trouble.py`. `mishaps.py` adds
+typos, expired logins and the like, with the repositories of `library.py`.
+
+`company.py` has the private paths. `laptop.py`, `logins.py` and `toolchain.py` have a machine's user and its Go.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import shutil
 from collections import defaultdict
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from simulations.bench.nodes import running_node
 from simulations.bench.plan import FULL
 from simulations.bench.upstream import Publisher
 from simulations.bench.workspace import Proxy, open_workspace, users_proxy
+from simulations.lab.day.toolchain import newer_toolchain
+from simulations.lab.github import GITHUB
 from simulations.lab.projects import VERIFICATION_TIMEOUT
 from simulations.lab.synthetic_projects import write_project
 
@@ -24,8 +27,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 VERSIONS: Final = ("v1.0.0", "v1.1.0", "v1.2.0")  # Of every generated module.
-GO_LINE: Final = "go 1.25.0"  # In the go.mod of every project.
+GO_LINE: Final = "go 1.25.0"  # In the go.mod of almost every project.
+LARGE_SIZE: Final = 1_000_000  # The bytes in a module whose download can stall halfway.
 _LIBRARIES: Final = 20
+_LIBRARIES_ON_GITHUB: Final = 4
 _TOOLS: Final = 6
 
 
@@ -42,7 +47,8 @@ class Catalog:
     """Libraries and tools. `modules` has their files and checksum records, in the layout of a proxy.
 
     `sumdb_key` is the key that signs those records as sum.golang.org. `build` is the command that builds a project.
-    `changing` is a module whose newest version is released during the day.
+    `changing` is a module whose newest version is released during the day, and `large` one with a large zip.
+    `newer_go_line` selects the newest toolchain that is available. The first library is a module on GitHub.
     """
 
     modules: Path
@@ -51,6 +57,8 @@ class Catalog:
     libraries: Sequence[Package]
     tools: Sequence[Package]
     changing: Package
+    large: Package
+    newer_go_line: str = GO_LINE
 
 
 _REAL_LIBRARIES: Final = (
@@ -68,8 +76,8 @@ _REAL_TOOLS: Final = (
 )
 
 
-def go_mod(path: str) -> str:
-    return f"module {path}\n\n{GO_LINE}\n"
+def go_mod(path: str, go_line: str = GO_LINE) -> str:
+    return f"module {path}\n\n{go_line}\n"
 
 
 def list_versions(modules: Path, path: str, versions: Sequence[str]) -> None:
@@ -85,7 +93,7 @@ def go_source(package: str, *imports: str) -> str:
     return f"package {package}\n\n{lines}" + ("\nfunc main() {}\n" if package == "main" else "")
 
 
-def synthetic_catalog(directory: Path) -> Catalog:
+def synthetic_catalog(directory: Path, go: Path) -> Catalog:
     """Generate modules that import nothing from the standard library, so that they compile in milliseconds.
 
     Each has a dependency of its own. It also requires a module that it does not import, whose files only commands
@@ -93,10 +101,17 @@ def synthetic_catalog(directory: Path) -> Catalog:
     """
     publisher = Publisher()
     publisher.log = ForkableLog(PUBLIC_NAME, "day")
-    libraries = [f"example.org/lib{number}" for number in range(_LIBRARIES)]
+    owners = [f"{GITHUB}/gopher" if number < _LIBRARIES_ON_GITHUB else "example.org" for number in range(_LIBRARIES)]
+    libraries = [f"{owner}/lib{number}" for number, owner in enumerate(owners)]
     tools = [f"example.org/tool{number}" for number in range(_TOOLS)]
     changing = "example.org/changing"
-    published = []
+    large = ModuleVersion("example.org/large", VERSIONS[0])
+    _publish_files(
+        publisher, large, {"lib.go": go_source("lib").encode(), "data": random.Random(0).randbytes(LARGE_SIZE)}
+    )
+    toolchain = newer_toolchain(go, publisher.log.verifier_key)
+    _publish_files(publisher, toolchain.module, toolchain.files)
+    published = [large, toolchain.module]
     for path in (*libraries, *tools, changing):
         published.append(_publish(publisher, f"{path}-unused", VERSIONS[0]))
         for version in VERSIONS:
@@ -111,6 +126,8 @@ def synthetic_catalog(directory: Path) -> Catalog:
         [Package(f"{path}/sub" if number % 2 else path, VERSIONS) for number, path in enumerate(libraries)],
         [Package(f"{path}/cmd/tool", VERSIONS) for path in tools],
         Package(changing, VERSIONS),
+        Package(large.path, [large.version]),
+        f"go {toolchain.version}",
     )
 
 
@@ -124,9 +141,13 @@ def _publish(publisher: Publisher, path: str, version: str, required: Sequence[M
         "sub/sub.go": go_source("sub", *imports),
         "cmd/tool/main.go": go_source("main", *imports),
     }
-    data = make_module_zip(module, {name: text.encode() for name, text in files.items()})
-    publisher.publish(module, files["go.mod"].encode(), data)
+    _publish_files(publisher, module, {name: text.encode() for name, text in files.items()})
     return module
+
+
+def _publish_files(publisher: Publisher, module: ModuleVersion, files: Mapping[str, bytes]) -> None:
+    mod = files.get("go.mod", f"module {module.path}\n".encode())
+    publisher.publish(module, mod, make_module_zip(module, files))
 
 
 def real_catalog(cache: Path, environ: Mapping[str, str], upstream: str | None) -> Catalog:
@@ -142,7 +163,9 @@ def real_catalog(cache: Path, environ: Mapping[str, str], upstream: str | None) 
         _write_version_lists(data / "modules")
         (data / "modules").rename(modules)
         shutil.rmtree(data)
-    return Catalog(modules, PUBLIC_KEY, "go build -n ./...", _REAL_LIBRARIES, _REAL_TOOLS, _REAL_CHANGING)
+    return Catalog(
+        modules, PUBLIC_KEY, "go build -n ./...", _REAL_LIBRARIES, _REAL_TOOLS, _REAL_CHANGING, large=_REAL_TOOLS[0]
+    )
 
 
 def _download(data: Path, environ: Mapping[str, str], upstream: str | None) -> None:

@@ -2,7 +2,7 @@
 
 A day has four parts: random work, a pause in which everyone is online, a little more work, and the outage. A command
 must work during the outage if its member ran it before the pause or is still online. The random work includes
-the episodes of `troubled_work.py`.
+the episodes of `troubled_work.py` and `mishaps.py`.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT
+from simulations.lab.day.company import Conventions
+from simulations.lab.day.mishaps import Mishap, Mishaps, random_mishaps
 from simulations.lab.day.outage import IN_CI, MIXED, ON_MEMBER, PRIVACY, Outage, Result
 from simulations.lab.day.site import MEMBERS, Place, Programs, copy_checkout, copy_go, open_site
 from simulations.lab.day.trouble import OUTAGES, Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork, random_episodes
-from simulations.lab.day.twin_rules import EXCEPTIONS, TRAFFIC, excess_bytes, judge
+from simulations.lab.day.twin_rules import EXCEPTIONS, OWN_CLONE, TRAFFIC, excess_bytes, judge
 from simulations.lab.day.work import Workday
 
 if TYPE_CHECKING:
@@ -47,14 +49,16 @@ _COMPLETION: Final = "the day runs to its end"
 class Plan:
     """What all seeds have in common. In a mixed team, every second member runs an older version.
 
-    Each seed chooses its own `episodes` if they are None. Without `has_outage`, the day ends after the random work.
+    Each seed chooses its own `episodes` if they are None, and keeps those with the named `tasks` if there are any.
+    Without `has_outage`, the day ends after the random work.
     """
 
     catalog: Catalog
     programs: Programs
     steps: int
     is_mixed: bool
-    episodes: Sequence[Episode] | None = None
+    episodes: Sequence[Episode | Mishap] | None = None
+    tasks: Sequence[str] = ()
     has_outage: bool = True
 
 
@@ -104,7 +108,7 @@ def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterato
 
 def run_day(plan: Plan, base: Path, seed: int) -> Day:
     rng = random.Random(seed)
-    with open_site(base / f"seed{seed}", plan.catalog, plan.programs) as site:
+    with open_site(base / f"seed{seed}", plan.catalog, plan.programs, Conventions.of(seed)) as site:
         day = Workday(site, plan.catalog, rng, has_vpn=not plan.is_mixed)
         outage = Outage(site, day)
         try:
@@ -117,20 +121,41 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
     return Day(seed, plan.is_mixed, day.history, [*judge(day.comparisons), *outage.results], day.comparisons)
 
 
+def task_names() -> list[str]:
+    return sorted({episode.task.__name__ for episode in _choose_episodes(random.Random(0))})
+
+
+def _choose_episodes(rng: random.Random, tasks: Sequence[str] = ()) -> list[Episode | Mishap]:
+    episodes: list[Episode | Mishap] = [*random_episodes(rng), *random_mishaps(rng)]
+    rng.shuffle(episodes)
+    return [episode for episode in episodes if not tasks or episode.task.__name__ in tasks]
+
+
 def _work(plan: Plan, site: Site, day: Workday, rng: random.Random) -> Result:
     """Alternate between the team's work and the episodes. Check all traffic so far, also that between commands."""
     troubled = TroubledWork(site, day, plan.catalog, rng)
-    episodes = list(random_episodes(rng) if plan.episodes is None else plan.episodes)
+    mishaps = Mishaps(site, day, plan.catalog, rng)
+    episodes = _choose_episodes(rng, plan.tasks) if plan.episodes is None else list(plan.episodes)
+
+    def play(episode: Episode | Mishap) -> None:
+        if isinstance(episode, Mishap):
+            episode.task(mishaps, episode.route)
+        else:
+            troubled.play(episode)
+
     day.begin()
     for _ in day.work(plan.steps):
         if episodes and site.twinned in site.online():
-            troubled.play(episodes.pop(0))
+            play(episodes.pop(0))
     day.gather()
     for episode in episodes:
-        troubled.play(episode)
+        play(episode)
     troubled.finish()
+    mishaps.finish()
     sent = site.servers.git_bytes()
-    excess = excess_bytes(sent[site.twinned.name], sent[site.twin.name], max(len(day.comparisons), plan.steps))
+    commands = max(len(day.comparisons), plan.steps)
+    clones = sum(result.exception == OWN_CLONE for result in judge(day.comparisons))
+    excess = excess_bytes(sent[site.twinned.name], sent[site.twin.name], commands, clones)
     return Result(TRAFFIC, "whole day", site.twinned.name, "the whole day", excess)
 
 

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
@@ -23,32 +23,29 @@ from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
 from p2pmods.version import STAMP_FILE, find_version
 from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage
+from simulations.lab.day.laptop import StockLaptop
+from simulations.lab.day.logins import Logins
+from simulations.lab.day.toolchain import PROXY_NAME, STOCK_GO_ENV
 from simulations.lab.day.trouble import Servers
-from simulations.lab.external_services import CODE_HOST, code_host_names, running_code_host
-from simulations.lab.machines import PORT, base_environ, running_upstream
+from simulations.lab.external_services import code_host_names, running_code_host
+from simulations.lab.github import GITHUB
+from simulations.lab.machines import base_environ, running_upstream
 from simulations.lab.name_server import running_name_server
 from simulations.lab.netns import in_namespace, open_lab
 from simulations.lab.ssh_host import running_ssh_host
-from simulations.lab.workstation import Workstation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from simulations.lab.day.catalog import Catalog
+    from simulations.lab.day.company import Conventions
     from simulations.lab.machines import RunningUpstream
     from simulations.lab.netns import Host, Lab
+    from simulations.lab.workstation import Workstation
 
 MEMBERS: Final = ("ada", "bob", "cy", "dan")
 DESKTOP: Final = "bob"  # The member that never leaves the office. CI jobs connect to it.
 TWINNED: Final = "ada"  # The member whose commands the twin runs too.
-PRIVATE_PATTERN: Final = f"{CODE_HOST}/acme"
-HTTPS_REPOSITORY: Final = f"{PRIVATE_PATTERN}/mono-https"
-SSH_REPOSITORY: Final = f"{PRIVATE_PATTERN}/mono-ssh"
-_PROXY_NAME: Final = "proxy.lab.example"
-_USER_SETUP: Final = (
-    f"go telemetry off && go env -w GOPRIVATE={PRIVATE_PATTERN} GOPROXY=http://{_PROXY_NAME}:{PORT},direct"
-    f" && git config --global url.git@{SSH_REPOSITORY.replace('/', ':', 1)}.insteadOf https://{SSH_REPOSITORY}.git"
-)
 _LAPTOP_CORES: Final = {"GOMAXPROCS": "8"}  # This also sets how many requests `go` makes at a time.
 _UPLINK_MBIT: Final = 200.0
 _TUNSETIFF: Final = 0x400454CA
@@ -77,7 +74,7 @@ class Programs:
 
 
 def copy_go(go: Path, directory: Path, sumdb_key: str) -> Path:
-    """Return a copy of the `go` command whose built-in key of sum.golang.org is `sumdb_key`.
+    """Return a copy of the `go` command whose built-in key of sum.golang.org is `sumdb_key`, with a stock go.env.
 
     With this and `copy_checkout`, generated modules can be verified although GOSUMDB has its default value. Any other
     value would change the behavior of the nodes.
@@ -85,8 +82,9 @@ def copy_go(go: Path, directory: Path, sumdb_key: str) -> Path:
     root = Path(subprocess.run([go, "env", "GOROOT"], capture_output=True, text=True, check=True).stdout.strip())
     (directory / "bin").mkdir(parents=True)
     for entry in root.iterdir():
-        if entry.name != "bin":
+        if entry.name not in ("bin", "go.env"):
             (directory / entry.name).symlink_to(entry)
+    (directory / "go.env").write_text(STOCK_GO_ENV)
     copy = Path(shutil.copy(root / "bin/go", directory / "bin"))
     _replace_key(copy, sumdb_key)
     return copy
@@ -114,7 +112,14 @@ class Site:
     """
 
     def __init__(
-        self, lab: Lab, base: Path, machines: Mapping[str, Workstation], upstream: RunningUpstream, servers: Servers
+        self,
+        lab: Lab,
+        base: Path,
+        machines: Mapping[str, Workstation],
+        upstream: RunningUpstream,
+        servers: Servers,
+        logins: Logins,
+        conventions: Conventions,
     ) -> None:
         self.base = base
         self.repositories = base / "repositories"
@@ -127,11 +132,17 @@ class Site:
         self.contributor = machines["contributor"]
         self.upstream = upstream
         self.servers = servers
+        self.logins = logins
+        self.conventions = conventions
         self.places = dict.fromkeys(self.members, Place.OFFICE)
         self._lab = lab
         self._tunnels = {member: ExitStack() for member in self.members}
-        servers.meter(self.twinned.name, [self.twinned.host.address, f"{self._home_network(self.twinned)}.0/24"])
-        servers.meter(self.twin.name, [self.twin.host.address])
+        self._metered = {
+            self.twinned.name: [self.twinned.host.address, self._home_address(self.twinned)],
+            self.twin.name: [self.twin.host.address],
+        }
+        for name, addresses in self._metered.items():
+            servers.meter(name, addresses)
 
     def online(self) -> list[Workstation]:
         return [member for member in self.members if self.places[member] is not Place.OFFLINE]
@@ -150,7 +161,7 @@ class Site:
         elif place is Place.HOME:
             home, vpn = self._home_network(member), f"10.8.{number}"
             _shell(router, f"ip addr add {home}.1/24 dev port{number}")
-            _shell(host, f"ip addr add {home}.23/24 dev eth0 && ip link set eth0 up")
+            _shell(host, f"ip addr add {self._home_address(member)}/24 dev eth0 && ip link set eth0 up")
             _shell(host, f"ip route add default via {home}.1")
             self._tunnels[member].enter_context(_tunnel(host, router, f"gate{number}"))
             _shell(router, f"ip addr add {vpn}.1/24 dev gate{number} && ip link set gate{number} up")
@@ -161,10 +172,18 @@ class Site:
     def _home_network(self, member: Workstation) -> str:
         return f"192.168.{self.members.index(member) + 1}"
 
+    def _home_address(self, member: Workstation) -> str:
+        return f"{self._home_network(member)}.23"
+
+    def rejected_logins(self) -> Counter[str]:
+        """Count the times that a Git host has rejected the login of the twin and of its member."""
+        rejected = self.logins.rejected_addresses()
+        return Counter({name: sum(map(rejected.count, addresses)) for name, addresses in self._metered.items()})
+
     def leaks(self) -> Counter[str]:
         """Count the requests for private paths that the proxy and its checksum database have received."""
         tallies = self.upstream.tally()
-        return Counter({path: tally["requests"] for path, tally in tallies.items() if PRIVATE_PATTERN in path})
+        return Counter({path: tally["requests"] for path, tally in tallies.items() if self.conventions.is_leak(path)})
 
     def node_cpu(self) -> float:
         """Return the CPU seconds that the members' nodes have used."""
@@ -179,20 +198,21 @@ class Site:
 
 
 @contextmanager
-def open_site(base: Path, catalog: Catalog, programs: Programs) -> Iterator[Site]:
+def open_site(base: Path, catalog: Catalog, programs: Programs, conventions: Conventions) -> Iterator[Site]:
     """Start the servers and create the machines. Every process on the machines is killed afterward."""
     if look_path("nft", os.environ) is None:
         raise BenchFailed("cannot find the `nft` command")
     environ = base_environ(programs.go)
-    if sys.dont_write_bytecode:  # Python would compile the copies of p2pmods at every start.
-        environ |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(base.with_name("bytecode"))}
-    environ["PATH"] = f"{base / 'ssh'}{os.pathsep}{environ['PATH']}"
+    inherited = {"PATH": environ["PATH"]}
+    if sys.dont_write_bytecode:  # The laptops need bytecode to start quickly, but it can be elsewhere.
+        inherited["PYTHONPYCACHEPREFIX"] = str(base.with_name("bytecode"))
+    repositories = base / "repositories"
     names = (*programs.checkouts, "ci", "contributor", "twin")
     with (
         open_lab(len(names), uplink_mbit=_UPLINK_MBIT) as lab,
-        code_host_names(lab, PUBLIC_NAME, _PROXY_NAME),
+        code_host_names(lab, PUBLIC_NAME, PROXY_NAME, GITHUB),
         running_code_host(lab, base, environ) as (_, tls_environ),
-        running_ssh_host(lab.upstream, base / "ssh", base / "repositories", environ),
+        running_ssh_host(lab.upstream, base / "ssh", repositories, environ) as ssh,
         running_upstream(lab, base / "modules", environ) as upstream,
         ExitStack() as stack,
     ):
@@ -200,18 +220,24 @@ def open_site(base: Path, catalog: Catalog, programs: Programs) -> Iterator[Site
         lab.router.run("nft", _HOME_FIREWALL)
         # A bridge otherwise takes the address of one of its ports, and changes it when that laptop leaves.
         lab.router.run("ip", "link", "set", "room", "address", "02:00:00:00:00:01")
+        repositories.mkdir()
+        logins = Logins(repositories, ssh)
         machines = {}
         name_servers = []
         for name, host in zip(names, lab.hosts, strict=True):
             checkout = programs.checkouts.get(name, programs.checkouts[MEMBERS[0]])
-            settings = environ | tls_environ
+            settings = inherited | tls_environ
             if name in (TWINNED, "twin"):
                 settings |= _LAPTOP_CORES
                 name_servers.append(stack.enter_context(running_name_server(host)))
-            machine = Workstation(replace(host, hostname=name), base / name, programs.go, settings, checkout)
-            machine.shell(_USER_SETUP, machine.directory)
+            machine = StockLaptop(replace(host, hostname=name), base / name, programs.go, settings, checkout)
+            stack.enter_context(closing(machine))
+            logins.add(machine, has_netrc=conventions.has_netrc)
+            machine.shell(f"go telemetry off && go env -w 'GOPRIVATE={conventions.patterns}'", machine.directory)
             machines[name] = machine
-        site = Site(lab, base, machines, upstream, Servers(lab.upstream, base / "repositories", name_servers))
+        site = Site(
+            lab, base, machines, upstream, Servers(lab.upstream, repositories, name_servers), logins, conventions
+        )
         try:
             yield site
         finally:

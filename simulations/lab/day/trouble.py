@@ -25,7 +25,10 @@ class Server(StrEnum):
 
 
 class Kind(StrEnum):
-    """A kind of trouble. A gap drops packets for a fixed time, and an outage lasts until the command has ended."""
+    """A kind of trouble. A gap drops packets for a fixed time, and an outage lasts until the command has ended.
+
+    In a stall, a connection goes silent for good in the middle of a download, as when a VPN reconnects.
+    """
 
     NONE = "no trouble"
     SLOW_LOOKUPS = "slow name lookups"
@@ -33,6 +36,7 @@ class Kind(StrEnum):
     GAP = "gap"
     REFUSES = "refuses"
     DROPS = "drops packets"
+    STALL = "stalls"
 
 
 OUTAGES: Final = (Kind.REFUSES, Kind.DROPS)
@@ -41,15 +45,23 @@ _PORTS: Final = {
     Server.PROXY: f"{machines.PORT}",
     Server.GIT: f"{{ {code_host.PORT}, {code_host.INSECURE_PORT}, {ssh_host.PORT} }}",
 }
-_CHAINS: Final = (
-    "add table ip servers; add chain ip servers input { type filter hook input priority 0; };"
-    " add chain ip servers output { type filter hook output priority 0; }"
-)
+_BYTES_BEFORE_STALL: Final = 200_000
+# `dead` has the client's end of each stalled connection, until a new connection has the same one.
+_CHAINS: Final = """
+add table ip servers
+add chain ip servers input { type filter hook input priority 0; }
+add chain ip servers output { type filter hook output priority 0; }
+add chain ip servers stall { type filter hook output priority -1; }
+add chain ip servers connect { type filter hook input priority -1; }
+add set ip servers dead { type ipv4_addr . inet_service; flags dynamic; }
+add rule ip servers output ip daddr . tcp dport @dead drop
+add rule ip servers connect tcp flags syn delete @dead { ip saddr . tcp sport }
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """`seconds` is the delay of each response, or the length of a gap. A gap or an outage affects only `server`."""
+    """`seconds` is the delay of each response, or the length of a gap. Only `server` fails or stalls."""
 
     kind: Kind = Kind.NONE
     seconds: float = 0.0
@@ -58,6 +70,8 @@ class Trouble:
     def __str__(self) -> str:
         if self.kind in OUTAGES:
             return f"{self.server} {self.kind}"
+        if self.kind is Kind.STALL:
+            return f"{self.server} {self.kind} until Ctrl-C"
         if self.kind is Kind.GAP:
             return f"{self.server} is silent for {self.seconds:g} s"
         return f"{self.kind}, {self.seconds:g} s each" if self.seconds else self.kind
@@ -73,11 +87,13 @@ class Servers:
         self._host = host
         self._delay_file = repositories / code_host.DELAY_FILE
         self._name_servers = name_servers
+        self._destinations: dict[str, str] = {}
         host.run("nft", _CHAINS)
 
     def meter(self, name: str, addresses: Sequence[str]) -> None:
         """Start to count the bytes that the Git host sends to a machine with these addresses."""
-        packets = f"ip daddr {{ {', '.join(addresses)} }} tcp sport {_PORTS[Server.GIT]}"
+        self._destinations[name] = f"ip daddr {{ {', '.join(addresses)} }}"
+        packets = f"{self._destinations[name]} tcp sport {_PORTS[Server.GIT]}"
         self._host.run(
             "nft", f"add counter ip servers {name}; add rule ip servers output {packets} counter name {name}"
         )
@@ -87,11 +103,18 @@ class Servers:
         items = json.loads(self._host.output("nft", "--json", "list", "counters"))["nftables"]
         return {item["counter"]["name"]: item["counter"]["bytes"] for item in items if "counter" in item}
 
+    def has_stalled(self, name: str) -> bool:
+        """Return whether the current stall has hit a connection of this metered machine."""
+        rules = self._host.output("nft", "list chain ip servers stall")
+        return f'counter packets 0 bytes 0 comment "{name}"' not in rules
+
     def start(self, trouble: Trouble) -> None:
         if trouble.kind is Kind.SLOW_LOOKUPS:
             self._delay_lookups(trouble.seconds)
         elif trouble.kind is Kind.SLOW_GIT:
             self._delay_file.write_text(str(trouble.seconds))
+        elif trouble.kind is Kind.STALL:
+            self._stall(trouble.server)
         elif verdict := _VERDICTS.get(trouble.kind):
             self._host.run("nft", f"add rule ip servers input tcp dport {_PORTS[trouble.server]} {verdict}")
 
@@ -109,10 +132,16 @@ class Servers:
             if trouble.kind is not Kind.NONE:
                 self._recover()
 
+    def _stall(self, server: Server) -> None:
+        for name, destination in self._destinations.items():
+            data = f"{destination} tcp sport {_PORTS[server]} meta length > 1000"
+            action = f'add @dead {{ ip daddr . tcp dport }} counter comment "{name}"'
+            self._host.run("nft", f"add rule ip servers stall {data} quota over {_BYTES_BEFORE_STALL} bytes {action}")
+
     def _recover(self) -> None:
         self._delay_lookups(0)
         self._delay_file.write_text("")
-        self._host.run("nft", "flush chain ip servers input")
+        self._host.run("nft", "flush chain ip servers input; flush chain ip servers stall")
 
     def _delay_lookups(self, seconds: float) -> None:
         for server in self._name_servers:

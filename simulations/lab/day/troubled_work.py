@@ -6,13 +6,20 @@ An *episode* is one task with one kind of trouble. Its commands may fail, becaus
 from __future__ import annotations
 
 import itertools
-import shutil
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from simulations.lab.day.catalog import go_mod, go_source, list_versions
+from simulations.lab.day.company import (
+    GITHUB_HTTPS,
+    GITHUB_SSH,
+    LARGE_REPOSITORIES,
+    ON_GITHUB,
+    OWNERS,
+    SELF_HOSTED_HTTPS,
+    SELF_HOSTED_SSH,
+)
 from simulations.lab.day.monorepo import Monorepo
-from simulations.lab.day.site import HTTPS_REPOSITORY, PRIVATE_PATTERN, SSH_REPOSITORY
 from simulations.lab.day.trouble import NO_TROUBLE, OUTAGES, Kind, Server, Trouble
 from simulations.lab.day.twin import Job
 
@@ -30,7 +37,7 @@ _SECONDS: Final = {Kind.SLOW_LOOKUPS: (2, 4), Kind.SLOW_GIT: (1, 4), Kind.GAP: (
 _SETTINGS: Final = (
     "GONOSUMDB='*'",
     "GOSUMDB=off",
-    f"GONOPROXY={PRIVATE_PATTERN}",
+    f"GONOPROXY={','.join(OWNERS)}",
     "GOVCS='*:off'",
     "GIT_SSH_COMMAND=false",
     "GIT_SSL_CAINFO=/dev/null",
@@ -53,7 +60,7 @@ class Dependency:
 class Episode:
     task: Callable[[TroubledWork, Dependency], list[Job]]
     trouble: Trouble = NO_TROUBLE
-    repository: str = HTTPS_REPOSITORY
+    route: str = GITHUB_HTTPS
 
 
 class TroubledWork:
@@ -70,9 +77,9 @@ class TroubledWork:
 
     def play(self, episode: Episode) -> None:
         """Run the task's commands with the trouble. If that is an outage, run them again as soon as it has ended."""
-        if episode.repository not in self._projects:
-            self._start_project(episode.repository)
-        repository, project = self._projects[episode.repository]
+        if episode.route not in self._projects:
+            self._start_project(episode.route)
+        repository, project = self._projects[episode.route]
         jobs = episode.task(self, Dependency(repository, self._rng.choice(repository.tagged), project))
         self._day.compare(jobs, episode.trouble)
         if episode.trouble.kind in OUTAGES:
@@ -109,10 +116,7 @@ class TroubledWork:
         """Follow `main` after someone else has moved go.mod past the commit that the member last resolved."""
         (job,) = self.get_main(dependency)
         author = self._rng.choice([self._site.contributor, self._site.desktop])
-        copy = shutil.copytree(dependency.project, author.directory / "src" / self._day.name("copy"))
-        self._day.note(author.name, f"{copy.name}$ {job.line}, and {self._member.name} gets the changed files")
-        author.shell(job.line, copy)
-        shutil.copytree(copy, dependency.project, dirs_exist_ok=True)
+        self._day.change_as(author, dependency.project, job.line)
         self._day.compare([Job(dependency.project, self._day.build_line)])
         return [job]
 
@@ -139,8 +143,8 @@ class TroubledWork:
 
     def replace_locally(self, dependency: Dependency) -> list[Job]:
         """Replace a module with a directory, and also one that is on no Git host. A third stays as it is."""
-        modules = {"fork": dependency.module, "draft": f"{PRIVATE_PATTERN}/draft"}
-        project = self._project("replace", *modules.values(), dependency.repository.untagged[0])
+        modules = {"fork": dependency.module, "draft": f"{ON_GITHUB}/draft"}
+        project = self._day.project("replace", *modules.values(), dependency.repository.untagged[0])
         for name, module in modules.items():
             (project / name).mkdir()
             (project / name / "go.mod").write_text(go_mod(module))
@@ -157,12 +161,12 @@ class TroubledWork:
     def add_public(self, _: Dependency) -> list[Job]:
         package = next(self._libraries)
         version = self._rng.choice(package.versions)
-        return [Job(self._project("public"), f"go get {package.path}@{version}")]
+        return [Job(self._day.project("public"), f"go get {package.path}@{version}")]
 
     def get_public_release(self, _: Dependency) -> list[Job]:
         """Upgrade a public module that has had a release since the member last asked."""
         package = self._catalog.changing
-        job = Job(self._project("public"), f"go get {package.path}@latest")
+        job = Job(self._day.project("public"), f"go get {package.path}@latest")
         list_versions(self._site.modules, package.path, package.versions[:-1])
         self._day.compare([job])
         list_versions(self._site.modules, package.path, package.versions)
@@ -173,11 +177,11 @@ class TroubledWork:
         """Request the same new version in two projects, with different settings."""
         (job,) = self.get_latest(dependency)
         line = f"{self._rng.choice(_SETTINGS)} {job.line}"
-        return [replace(job, directory=self._project("other"), line=line), job]
+        return [replace(job, directory=self._day.project("other"), line=line), job]
 
     def add_during_long_command(self, dependency: Dependency) -> list[Job]:
         """Add a public module while a command that does not use the checksum database is still running."""
-        project = self._project("server", next(self._libraries).path)
+        project = self._day.project("server", next(self._libraries).path)
         started, done = (f"$TMPDIR/{project.name}.{event}" for event in ("started", "done"))
         (project / "serve.sh").write_text(f"touch {started}\n{_wait_for(done)}\n")
         (project / "generate.go").write_text("package app\n\n//go:generate sh serve.sh\n")
@@ -185,20 +189,13 @@ class TroubledWork:
         (second,) = self.add_public(dependency)
         return [first, replace(second, prelude=f"trap 'touch {done}' EXIT; {_wait_for(started)}")]
 
-    def _start_project(self, path: str) -> None:
-        repository = Monorepo(self._site.repositories, path)
+    def _start_project(self, route: str) -> None:
+        repository = Monorepo(self._site.repositories, LARGE_REPOSITORIES[route])
         public = next(self._libraries)
-        project = self._project("service", public.path, *repository.modules)
+        project = self._day.project("service", public.path, *repository.modules)
         private = " ".join(f"{module}@latest" for module in repository.modules)
         self._day.compare([Job(project, f"go get {public.path}@{public.versions[0]} {private}")])
-        self._projects[path] = repository, project
-
-    def _project(self, prefix: str, *imports: str) -> Path:
-        directory = self._member.directory / "src" / self._day.name(prefix)
-        directory.mkdir(parents=True)
-        (directory / "go.mod").write_text(go_mod(f"{PRIVATE_PATTERN}/{directory.name}"))
-        (directory / "app.go").write_text(go_source("app", *imports))
-        return directory
+        self._projects[route] = repository, project
 
     def _release(self, dependency: Dependency) -> str:
         version = dependency.repository.release(dependency.module)
@@ -233,7 +230,7 @@ def random_episodes(rng: random.Random) -> list[Episode]:
         TroubledWork.get_public_release: proxy,
         TroubledWork.get_twice_at_once: git,
     }
-    kinds = [*Kind, *Kind, Kind.GAP, Kind.GAP]
+    kinds = 2 * [Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT, Kind.GAP, Kind.GAP, *OUTAGES]
     rng.shuffle(kinds)
     while (proxy, Kind.SLOW_GIT) in zip(tasks.values(), kinds, strict=True):
         rng.shuffle(kinds)
@@ -245,8 +242,8 @@ def random_episodes(rng: random.Random) -> list[Episode]:
         seconds = rng.randint(*_SECONDS.get(kind, (0, 0)))
         episodes.append(Episode(task, Trouble(kind, seconds, rng.choice(servers))))
     rng.shuffle(episodes)
-    repositories = itertools.cycle([HTTPS_REPOSITORY, SSH_REPOSITORY])
-    return [replace(episode, repository=next(repositories)) for episode in episodes]
+    routes = itertools.cycle(rng.choice([(GITHUB_HTTPS, SELF_HOSTED_SSH), (SELF_HOSTED_HTTPS, GITHUB_SSH)]))
+    return [replace(episode, route=next(routes)) for episode in episodes]
 
 
 def _wait_for(file: str) -> str:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +16,7 @@ from simulations.lab.day.trouble import NO_TROUBLE, Kind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from concurrent.futures import Future
     from pathlib import Path
 
     from simulations.lab.day.site import Site
@@ -21,7 +25,21 @@ if TYPE_CHECKING:
 
 _COMMAND_TIMEOUT: Final = 240
 _INTERRUPT_TIMEOUT: Final = 20  # Seconds after which a user gives up on a host that keeps dropping packets.
+_REACTION_TIME: Final = 2  # Seconds for which a user watches a stalled download.
+_POLL_INTERVAL: Final = 0.3
+_GROUP_FILE: Final = "tmp/foreground"  # In the home directory. It has the process group of the latest command.
 _MODULE_FILES: Final = (".mod", ".sum", ".work")
+
+
+@dataclass(frozen=True, slots=True)
+class Promise:
+    """What the member must do if a host refuses the twin, according to the scenario's record.
+
+    With `copies`, it succeeds and selects these versions of these modules. With `newest`, its error names that one.
+    """
+
+    copies: Mapping[str, str] = field(default_factory=dict)
+    newest: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +53,8 @@ class Job:
     line: str
     targets: Mapping[str, str] = field(default_factory=dict)
     prelude: str = ""
+    promise: Promise = field(default_factory=Promise)
+    timeout: int = _COMMAND_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +76,7 @@ class Pair:
     before: Mapping[str, str]
     member: Outcome
     twin: Outcome
+    promise: Promise = field(default_factory=Promise)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +84,7 @@ class Comparison:
     """The commands that ran at one time, at line `step` of the history.
 
     The bytes are those that the Git host sent meanwhile, and `leaks` are the upstream's requests for private paths.
+    The rejections are the times that the Git host refused a token or a key.
     """
 
     step: int
@@ -71,6 +93,8 @@ class Comparison:
     member_bytes: int
     twin_bytes: int
     leaks: Sequence[str]
+    member_rejections: int = 0
+    twin_rejections: int = 0
 
 
 def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble = NO_TROUBLE) -> Comparison:
@@ -81,23 +105,42 @@ def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble = NO_TR
         shutil.rmtree(copy, ignore_errors=True)
         shutil.copytree(job.directory, copy)
     files = [_module_files(copy) for copy in copies]
-    timeout = _INTERRUPT_TIMEOUT if trouble.kind is Kind.DROPS else _COMMAND_TIMEOUT
+    earlier_rejections = site.rejected_logins()
     earlier_bytes = site.servers.git_bytes()
     earlier_leaks = site.leaks()
     with site.servers.having(trouble), ThreadPoolExecutor(2 * len(jobs)) as pool:
-        on_member = [pool.submit(_run, member, job.directory, job, timeout) for job in jobs]
-        on_twin = [pool.submit(_run, twin, copy, job, timeout) for job, copy in zip(jobs, copies, strict=True)]
+        on_member = [pool.submit(_run, member, job.directory, job, trouble) for job in jobs]
+        on_twin = [pool.submit(_run, twin, copy, job, trouble) for job, copy in zip(jobs, copies, strict=True)]
+        if trouble.kind is Kind.STALL:
+            _interrupt_when_stalled(site, {member: on_member[0], twin: on_twin[0]})
+    rejected = site.rejected_logins() - earlier_rejections
     sent = {name: count - earlier_bytes[name] for name, count in site.servers.git_bytes().items()}
     pairs = [
-        Pair(job.line, job.targets, before, first.result(), second.result())
+        Pair(job.line, job.targets, before, first.result(), second.result(), job.promise)
         for job, before, first, second in zip(jobs, files, on_member, on_twin, strict=True)
     ]
-    return Comparison(step, trouble, pairs, sent[member.name], sent[twin.name], list(site.leaks() - earlier_leaks))
+    leaks = list(site.leaks() - earlier_leaks)
+    return Comparison(
+        step, trouble, pairs, sent[member.name], sent[twin.name], leaks, rejected[member.name], rejected[twin.name]
+    )
 
 
-def _run(machine: Workstation, directory: Path, job: Job, timeout: int) -> Outcome:
+def _interrupt_when_stalled(site: Site, commands: Mapping[Workstation, Future[Outcome]]) -> None:
+    """Press Ctrl-C on each machine, which sends SIGINT to the command's process group."""
+    while not all(command.done() or site.servers.has_stalled(machine.name) for machine, command in commands.items()):
+        time.sleep(_POLL_INTERVAL)
+    time.sleep(_REACTION_TIME)
+    for machine, command in commands.items():
+        if not command.done():
+            with suppress(ProcessLookupError):
+                os.killpg(int((machine.directory / _GROUP_FILE).read_text()), signal.SIGINT)
+
+
+def _run(machine: Workstation, directory: Path, job: Job, trouble: Trouble) -> Outcome:
     start = time.monotonic()
-    line = f"{job.prelude}\ntimeout {timeout} sh -c {shlex.quote(job.line + '; exit')}"
+    timeout = _INTERRUPT_TIMEOUT if trouble.kind is Kind.DROPS else job.timeout
+    script = f"echo $PPID >~/{_GROUP_FILE}; {job.line}; exit"  # `timeout` leads a new process group.
+    line = f"{job.prelude}\ntimeout {timeout} sh -c {shlex.quote(script)}"
     done = machine.shell(line, directory, check=False)
     return Outcome(done.returncode, done.stdout, _module_files(directory), time.monotonic() - start)
 

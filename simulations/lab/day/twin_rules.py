@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import difflib
+import itertools
 import re
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from simulations.lab.day.company import LARGE_REPOSITORIES, OWNERS
 from simulations.lab.day.monorepo import HISTORY_MB
 from simulations.lab.day.outage import PRIVACY, Result
-from simulations.lab.day.site import HTTPS_REPOSITORY, PRIVATE_PATTERN, SSH_REPOSITORY, TWINNED
+from simulations.lab.day.site import TWINNED
 from simulations.lab.day.trouble import Kind, Server
 
 if TYPE_CHECKING:
@@ -20,26 +22,47 @@ if TYPE_CHECKING:
 
 SAME: Final = "same result as the twin"
 NO_DOWNGRADE: Final = "no downgrade if the twin fails"
+SAME_CAUSE: Final = "same cause if a host says no"
+SKIPPED_UPGRADE: Final = "`-u` reports a rejected login"
+COPY: Final = "a copy works if the twin fails"
+REJECTIONS: Final = "rejected logins"
+RETRY: Final = "a retry does not wait"
 TRAFFIC: Final = "bytes from the Git host"
 SILENCE_TIMEOUT: Final = 10.0  # Seconds of silence after which a member may use an old answer.
 SILENT_HOST: Final = f"a host was silent for {SILENCE_TIMEOUT:.0f} s"
 SLASH: Final = "`go` sends no branch name with a slash to a proxy"
 REPLACED: Final = "`go` requests no versions of a replaced module from a proxy"
 DEFERRED_CLONE: Final = "the member made a clone later than the twin"
-EXCEPTIONS: Final = (SILENT_HOST, SLASH, REPLACED, DEFERRED_CLONE)
+OWN_CLONE: Final = "the node has its own clone of a repository"
+EXCEPTIONS: Final = (SILENT_HOST, SLASH, REPLACED, DEFERRED_CLONE, OWN_CLONE)
+_HISTORY_BYTES: Final = HISTORY_MB * 1_000_000
 _MAX_BYTES_FACTOR: Final = 1.2
 _MAX_EXTRA_BYTES: Final = 100_000
+_MAX_RETRY_FACTOR: Final = 5  # The twin's time shows how busy the lab's processors are.
+_MAX_RETRY_DELAY: Final = 5.0
 _MAX_SHOWN_LINES: Final = 8
 _REQUIREMENT: Final = re.compile(r"^(?:require |\t)(\S+) (v\S+)(?: //.*)?$", re.MULTILINE)
-_LOCAL_REPLACEMENT: Final = re.compile(rf"^replace ({PRIVATE_PATTERN}/\S+) => \./", re.MULTILINE)
+_LOCAL_REPLACEMENT: Final = re.compile(rf"^replace ((?:{'|'.join(OWNERS)})/\S+) => \./", re.MULTILINE)
 _OPEN_QUERY: Final = re.compile(r" -u | -versions |@(?!v[0-9])")  # Its answer can change.
+_HEALTHY: Final = (Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT)
+# The words in which `go`, Git and SSH report each kind of refusal.
+REFUSALS: Final = {
+    "login": re.compile(r"Authentication failed|terminal prompts disabled|Permission denied \(publickey\)"),
+    "repository": re.compile(r"Repository not found|unrecognized import path"),
+    "revision": re.compile(r"unknown revision \S+|no matching versions"),
+    "package": re.compile(r"does not contain package \S+"),
+}
+_OUTAGE_REPORT: Final = re.compile(r": 5[0-9][0-9] [A-Z]|temporarily unavailable")
 
 
 def judge(comparisons: Sequence[Comparison]) -> Iterator[Result]:
     """Apply every rule to the comparisons of one day, which are in order."""
     for comparison in comparisons:
-        yield from _judge_outcomes(comparison)
+        if comparison.trouble.kind is not Kind.STALL:  # Only the retry has a result.
+            yield from _judge_outcomes(comparison)
+        yield from _judge_rejections(comparison)
         yield Result(PRIVACY, "commands", TWINNED, _subject(comparison), " ".join(comparison.leaks))
+    yield from _judge_retries(comparisons)
     yield from _judge_traffic(comparisons)
 
 
@@ -47,17 +70,78 @@ def _judge_outcomes(comparison: Comparison) -> Iterator[Result]:
     trouble = comparison.trouble
     for pair in comparison.pairs:
         subject = _subject(replace(comparison, pairs=[pair]))
-        if pair.twin.status == 0:
+        if pair.twin.status == 0 and pair.promise.newest and comparison.twin_rejections:
+            yield Result(SKIPPED_UPGRADE, trouble.kind, TWINNED, subject, _hidden_rejection(pair))
+        elif pair.twin.status == 0:
             failure = _difference(pair)
             exception = _exception(pair, trouble) if failure else ""
             yield Result(SAME, trouble.kind, TWINNED, subject, "" if exception else failure, exception=exception)
+        elif pair.promise.copies:
+            yield Result(COPY, trouble.kind, TWINNED, subject, _missing_copy(pair))
+        elif trouble.kind in _HEALTHY and (refusal := _refusal(pair.twin)):
+            yield Result(SAME_CAUSE, refusal, TWINNED, subject, _hidden_cause(pair, REFUSALS[refusal]))
         elif pair.member.status == 0:
             yield Result(NO_DOWNGRADE, trouble.kind, TWINNED, subject, "\n".join(_downgrades(pair)))
 
 
+def _refusal(outcome: Outcome) -> str:
+    return next((kind for kind, words in REFUSALS.items() if words.search(outcome.output)), "")
+
+
+def _missing_copy(pair: Pair) -> str:
+    if pair.member.status:
+        return _difference(pair)
+    selected = dict(_REQUIREMENT.findall(pair.member.files["go.mod"]))
+    wrong = {module: version for module, version in pair.promise.copies.items() if selected.get(module) != version}
+    return "\n".join(f"{module} is at {selected.get(module)}, not {version}" for module, version in wrong.items())
+
+
+def _hidden_cause(pair: Pair, words: re.Pattern[str]) -> str:
+    """Return a failure unless the member failed as the twin did, with the same `words`."""
+    expected = [*words.findall(pair.twin.output), pair.promise.newest]
+    if pair.member.status != pair.twin.status:
+        problem = f"the member's exit status is {pair.member.status}"
+    elif _OUTAGE_REPORT.search(pair.member.output):
+        problem = "the member reports an outage"
+    elif missing := [text for text in expected if text not in pair.member.output]:
+        problem = f"the member does not say {missing[0]!r}"
+    elif pair.member.files != pair.twin.files:
+        problem = "the member has changed other files"
+    else:
+        return ""
+    return f"{problem}\ntwin: {pair.twin.output.strip()[-800:]}\nmember: {pair.member.output.strip()[-800:]}"
+
+
+def _hidden_rejection(pair: Pair) -> str:
+    """Return a failure unless the member reports the rejected login, at which the twin silently kept old code."""
+    status, output = pair.member.status, pair.member.output
+    is_explained = REFUSALS["login"].search(output) and pair.promise.newest in output
+    if status and is_explained and not _OUTAGE_REPORT.search(output):
+        return ""
+    return f"exit status {status}\n{output.strip()[-800:]}"
+
+
+def _judge_rejections(comparison: Comparison) -> Iterator[Result]:
+    member, twin = comparison.member_rejections, comparison.twin_rejections
+    if member or twin:
+        failure = f"the member was rejected {member} times, and the twin {twin}" if member > twin else ""
+        yield Result(REJECTIONS, "commands", TWINNED, _subject(comparison), failure)
+
+
+def _judge_retries(comparisons: Sequence[Comparison]) -> Iterator[Result]:
+    for interrupted, retry in itertools.pairwise(comparisons):
+        if interrupted.trouble.kind is Kind.STALL:
+            (pair,) = retry.pairs
+            is_late = pair.member.seconds > _MAX_RETRY_FACTOR * pair.twin.seconds + _MAX_RETRY_DELAY
+            yield Result(RETRY, interrupted.trouble.server, TWINNED, _subject(retry), _times(pair) if is_late else "")
+
+
 def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
-    """If only the twin has downloaded a repository's history, the member may do so once before the next clean."""
-    history = HISTORY_MB * 1_000_000
+    """If only the twin has downloaded a repository's history, the member may do so once before the next clean.
+
+    The member may also download each history once more in the day, because `go` and the node do not share clones.
+    """
+    spare_clones = set(LARGE_REPOSITORIES.values())
     saved: dict[str, int] = {}
     for comparison in comparisons:
         member, twin, pairs = comparison.member_bytes, comparison.twin_bytes, comparison.pairs
@@ -66,18 +150,22 @@ def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
         exception = ""
         if pairs[0].line == "go clean -modcache":
             saved.clear()
-        elif member >= history:
+        elif member >= _HISTORY_BYTES:
             credit = saved.pop(repository, 0)
             if failure and not excess_bytes(member, twin + credit, len(pairs)):
                 failure, exception = "", DEFERRED_CLONE
-        elif twin >= history:
+            elif failure and repository in spare_clones:
+                spare_clones.remove(repository)
+                failure = excess_bytes(member, twin + credit, len(pairs), clones=1)
+                exception = "" if failure else OWN_CLONE
+        elif twin >= _HISTORY_BYTES:
             saved[repository] = twin - member
         yield Result(TRAFFIC, "commands", TWINNED, _subject(comparison), failure, exception=exception)
 
 
 def _large_repository(pair: Pair) -> str:
     text = pair.line + pair.twin.files.get("go.mod", "")
-    return next((path for path in (HTTPS_REPOSITORY, SSH_REPOSITORY) if path in text), "")
+    return next((path for path in LARGE_REPOSITORIES.values() if path in text), "")
 
 
 def _subject(comparison: Comparison) -> str:
@@ -85,15 +173,19 @@ def _subject(comparison: Comparison) -> str:
     return f"{lines} (line {comparison.step}, {comparison.trouble})"
 
 
-def excess_bytes(member: int, twin: int, commands: int) -> str:
-    """Return a failure if the Git host sent the member too much for this number of commands, or else ""."""
-    if member <= _MAX_BYTES_FACTOR * twin + _MAX_EXTRA_BYTES * commands:
+def excess_bytes(member: int, twin: int, commands: int, clones: int = 0) -> str:
+    """Return a failure if the Git host sent the member too much for these commands and extra clones, or else ""."""
+    if member <= _MAX_BYTES_FACTOR * (twin + clones * _HISTORY_BYTES) + _MAX_EXTRA_BYTES * commands:
         return ""
     return f"the member got {member / 1e6:.3f} MB, and the twin {twin / 1e6:.3f} MB"
 
 
+def _times(pair: Pair) -> str:
+    return f"the member took {pair.member.seconds:.1f} s, and the twin {pair.twin.seconds:.1f} s"
+
+
 def _difference(pair: Pair) -> str:
-    times = f"the member took {pair.member.seconds:.1f} s, and the twin {pair.twin.seconds:.1f} s"
+    times = _times(pair)
     if pair.member.status:
         return f"exit status {pair.member.status}; {times}\n{pair.member.output.strip()[-800:]}"
     changes = _changed_lines(pair)
@@ -130,7 +222,7 @@ def _exception(pair: Pair, trouble: Trouble) -> str:
     unexplained = changed.difference(_LOCAL_REPLACEMENT.findall(pair.before.get("go.mod", "")))
     if changed and not unexplained:
         return REPLACED
-    servers = {Server.GIT if module.startswith(PRIVATE_PATTERN) else Server.PROXY for module in unexplained}
+    servers = {Server.GIT if module.startswith(OWNERS) else Server.PROXY for module in unexplained}
     has_waited = trouble.kind is Kind.GAP and min(trouble.seconds, pair.member.seconds) >= SILENCE_TIMEOUT
     return SILENT_HOST if has_waited and servers == {trouble.server} else ""
 

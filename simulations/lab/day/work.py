@@ -9,10 +9,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
-from simulations.lab.day.catalog import VERSIONS, Package, go_mod, go_source
-from simulations.lab.day.site import PRIVATE_PATTERN, Place
+from simulations.lab.day.catalog import GO_LINE, VERSIONS, Package, go_mod, go_source
+from simulations.lab.day.company import ON_GITHUB, OWNERS
+from simulations.lab.day.library import host_public_libraries
+from simulations.lab.day.site import Place
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Trouble
-from simulations.lab.day.twin import Comparison, Job, compare
+from simulations.lab.day.twin import Comparison, Job, Promise, compare
 from simulations.lab.team_setup import find_invite
 from simulations.lab.workstation import TEAM
 from simulations.virtual.git_repos import GitHost, git
@@ -32,7 +34,7 @@ RECONNECT_TIME: Final = 30.0  # Seconds that a machine gets to find its team aft
 RELEASES: Final = 3  # The number of newest release tags that must build.
 _REPOSITORIES: Final = ("api", "web")
 _FORK: Final = "web"  # Clones of this repository have a second remote, `upstream`.
-_PRIVATE_LIBRARIES: Final = 4
+_PRIVATE_LIBRARIES: Final = tuple(f"{owner}/lib{number}" for owner in OWNERS for number in range(2))
 _NESTED_MODULE: Final = "worker"  # The directory of each repository's second module, which no member builds.
 _COMMIT: Final = "git add -A && git commit -q --allow-empty -m change"
 _QUERIES: Final = ("go list -m all", "go list -m -u all", "go mod download", "go mod tidy", "go mod graph")
@@ -78,8 +80,7 @@ class Workday:
         self._start = time.monotonic()
         self._moved_at = -RECONNECT_TIME
         self._private = [
-            Package(f"{PRIVATE_PATTERN}/lib{number}" + "/sub" * (number % 2), VERSIONS)
-            for number in range(_PRIVATE_LIBRARIES)
+            Package(path + "/sub" * (number % 2), VERSIONS) for number, path in enumerate(_PRIVATE_LIBRARIES)
         ]
         self._published: list[tuple[Workstation, Package]] = []
         self._names = 0
@@ -98,15 +99,17 @@ class Workday:
     def begin(self) -> None:
         """Fill the Git host, and set up the team with one command per machine."""
         host = GitHost(self._site.repositories)
-        for number in range(_PRIVATE_LIBRARIES):
-            path = f"{PRIVATE_PATTERN}/lib{number}"
+        host_public_libraries(self._site.repositories, self._catalog)
+        for path in _PRIVATE_LIBRARIES:
             for version in VERSIONS:
                 files = {"go.mod": go_mod(path), "lib.go": go_source("lib"), "sub/sub.go": go_source("sub")}
                 host.commit(path, {**files, "VERSION": version}, version)
         for name in _REPOSITORIES:
             self._create_repository(name)
         first, *others = self._site.members
-        invite = find_invite(first.p2pmods("team", "create", TEAM, "--private", PRIVATE_PATTERN, "--yes"))
+        invite = find_invite(
+            first.p2pmods("team", "create", TEAM, "--private", self._site.conventions.patterns, "--yes")
+        )
         for member in others:
             member.p2pmods("join", invite, "--yes")
         self.ci_value = first.p2pmods("team", "invite", "--ci", "ci", "--address", self._site.desktop.host.address)
@@ -230,7 +233,7 @@ class Workday:
     def publish(self, member: Workstation) -> None:
         """Publish a private module that is on no Git host."""
         directory = self._module(self._directory(member, "widget"))
-        package = Package(f"{PRIVATE_PATTERN}/{directory.name}", VERSIONS[:1])
+        package = Package(f"{ON_GITHUB}/{directory.name}", VERSIONS[:1])
         self._shell(member, directory, f"git init -q && {_COMMIT}")
         self.note(member.name, f"p2pmods publish {VERSIONS[0]} {directory.name}")
         member.p2pmods("publish", VERSIONS[0], str(directory))
@@ -283,7 +286,7 @@ class Workday:
             self._import(contributor, work, package, package.versions[1])
         contributor.shell(f"go mod tidy && {_COMMIT}", work)
         for remote, repository in remotes.items():
-            bare = self._site.repositories / PRIVATE_PATTERN / repository / ".git"
+            bare = self._site.repositories / ON_GITHUB / repository / ".git"
             bare.mkdir(parents=True)
             git(bare, "init", "-q", "--bare", "-b", "main")
             git(bare, "config", "http.receivepack", "true")
@@ -313,8 +316,7 @@ class Workday:
             self._record(member, tree / _NESTED_MODULE, "nested module", self.build_line)
 
     def _imported(self, directory: Path) -> list[Package]:
-        source = "".join(file.read_text() for file in directory.glob("*.go"))
-        return [package for package in (*self._catalog.libraries, *self._private) if f'"{package.path}"' in source]
+        return _imports_among([*self._catalog.libraries, *self._private], directory)
 
     def _add_dependency(self, machine: Workstation, directory: Path, packages: Sequence[Package]) -> None:
         imported = self._imported(directory)
@@ -335,15 +337,26 @@ class Workday:
         self._names += 1
         return f"{prefix}{self._names}"
 
+    def project(self, prefix: str, *imports: str, go_line: str = GO_LINE) -> Path:
+        """Create a module outside Git for the member that has a twin."""
+        return self._module(self._directory(self._site.twinned, prefix), *imports, go_line=go_line)
+
+    def change_as(self, author: Workstation, project: Path, line: str) -> None:
+        """Let someone else run a command in a copy of such a module, and bring the changes back."""
+        copy = shutil.copytree(project, author.directory / "src" / self.name("copy"))
+        self.note(author.name, f"{copy.name}$ {line}, and {self._site.twinned.name} gets the changed files")
+        author.shell(line, copy)
+        shutil.copytree(copy, project, dirs_exist_ok=True)
+
     def _directory(self, member: Workstation, prefix: str) -> Path:
         directory = member.directory / "src" / self.name(prefix)
         directory.mkdir(parents=True)
         return directory
 
-    def _module(self, directory: Path) -> Path:
+    def _module(self, directory: Path, *imports: str, go_line: str = GO_LINE) -> Path:
         directory.mkdir(parents=True, exist_ok=True)
-        (directory / "go.mod").write_text(go_mod(f"{PRIVATE_PATTERN}/{directory.name}"))
-        (directory / "app.go").write_text(go_source("app"))
+        (directory / "go.mod").write_text(go_mod(f"{ON_GITHUB}/{directory.name}", go_line))
+        (directory / "app.go").write_text(go_source("app", *imports))
         return directory
 
     def build(self, member: Workstation, directory: Path, line: str = "") -> None:
@@ -354,9 +367,13 @@ class Workday:
         if machine in self._site.members:
             self.runs.append(Run(Command(kind, line, self.snapshot(directory)), machine, len(self.history) + 1))
         if machine is self._site.twinned:
-            self._succeed_beside_twin(Job(directory, line))
+            self._succeed_beside_twin(Job(directory, line, promise=Promise(self._published_imports(directory))))
         else:
             self._shell(machine, directory, line)
+
+    def _published_imports(self, directory: Path) -> dict[str, str]:
+        published = [package for _, package in self._published]
+        return {package.path: package.versions[0] for package in _imports_among(published, directory)}
 
     def _succeed_beside_twin(self, job: Job) -> None:
         outcome = self.compare([job]).pairs[0].member
@@ -371,5 +388,10 @@ class Workday:
         machine.shell(line, directory)
 
 
+def _imports_among(packages: Sequence[Package], directory: Path) -> list[Package]:
+    source = "".join(file.read_text() for file in directory.glob("*.go"))
+    return [package for package in packages if f'"{package.path}"' in source]
+
+
 def _url(repository: str) -> str:
-    return f"https://{PRIVATE_PATTERN}/{repository}.git"
+    return f"https://{ON_GITHUB}/{repository}.git"

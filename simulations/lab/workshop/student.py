@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.site import PRIVATE_PATTERN
+from simulations.lab.day.company import SELF_HOSTED
 from simulations.lab.leak_search import count, text_needles
 from simulations.lab.machines import capturing
 from simulations.lab.workshop.course import Step, first_get
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from simulations.lab.workshop.venue import Venue
     from simulations.lab.workstation import Workstation
 
-_PRIVATE_MODULE: Final = f"{PRIVATE_PATTERN}/widget"
+_PRIVATE_MODULE: Final = f"{SELF_HOSTED}/widget"
 _OFFLINE_PATIENCE: Final = 8  # Seconds before a student interrupts a command that needs the company's Git host.
 
 
@@ -32,8 +32,8 @@ def bring_laptop(venue: Venue, name: str, kind: Laptop) -> Workstation:
     """Create a laptop. Unless it is new, it uses Go now, and so remembers the current size of the database."""
     laptop = venue.laptop(name, venue.seats[list(Laptop).index(kind)])
     if kind is Laptop.MEMBER:
-        laptop.run_go("env", "-w", f"GOPRIVATE={PRIVATE_PATTERN}")
-        laptop.p2pmods("team", "create", TEAM, "--private", PRIVATE_PATTERN, "--yes")
+        laptop.run_go("env", "-w", f"GOPRIVATE={SELF_HOSTED}")
+        laptop.p2pmods("team", "create", TEAM, "--private", SELF_HOSTED, "--yes")
     if kind is not Laptop.NEW:
         with open_terminal(laptop, venue.grow_database) as terminal:
             terminal.complete([first_get("earlier", venue.course.unrelated)])
@@ -58,10 +58,10 @@ def check_private_work(venue: Venue, terminal: Terminal, *, is_online: bool, is_
         if is_shared:
             terminal.run(Step(".", f"go list -m -versions {venue.course.added}"))
         outcome = terminal.run(Step(".", f"{limit}go mod download {_PRIVATE_MODULE}@latest"))
-    found = count(packets, {"private": text_needles(PRIVATE_PATTERN), "public": text_needles(venue.course.added)})
+    found = count(packets, {"private": text_needles(SELF_HOSTED), "public": text_needles(venue.course.added)})
     problems = {
         "a private path reached the instructor": found["private"],
-        "a private path reached the upstream": any(PRIVATE_PATTERN in path for path in venue.upstream.tally()),
+        "a private path reached the upstream": any(SELF_HOSTED in path for path in venue.upstream.tally()),
         "the search of the instructor's packets missed a public path": is_shared and not found["public"],
         f"{outcome.step}: {outcome.error}": is_online and outcome.error,
     }

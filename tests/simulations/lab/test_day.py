@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import shutil
+import signal
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from simulations.lab.day.catalog import synthetic_catalog
+from simulations.lab.day.company import GITHUB_SSH, SELF_HOSTED_HTTPS, SELF_HOSTED_SSH
+from simulations.lab.day.mishaps import Mishap, Mishaps
 from simulations.lab.day.outage import COPIES, IN_CI, ON_MEMBER, READY
 from simulations.lab.day.runner import make_plan, run_day
-from simulations.lab.day.site import DESKTOP, SSH_REPOSITORY, TWINNED
+from simulations.lab.day.site import DESKTOP, TWINNED
 from simulations.lab.day.trouble import Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork
-from simulations.lab.day.twin_rules import SAME
+from simulations.lab.day.twin_rules import COPY, REFUSALS, REJECTIONS, RETRY, SAME, SAME_CAUSE
 from simulations.lab.ssh_host import SSHD
 from tests.simulations.lab.requirements import GO, skip_reason
 
@@ -23,12 +26,18 @@ STEPS = 8
 # No delay is near a timeout of `go` or of the node, so the results are the same on a busy machine.
 EPISODES = (
     Episode(TroubledWork.get_latest, Trouble(Kind.SLOW_LOOKUPS, 2)),
-    Episode(TroubledWork.get_main, Trouble(Kind.SLOW_GIT, 1), SSH_REPOSITORY),
+    Episode(TroubledWork.get_main, Trouble(Kind.SLOW_GIT, 1), SELF_HOSTED_SSH),
     Episode(TroubledWork.list_updates),
     Episode(TroubledWork.add_public, Trouble(Kind.GAP, 13, Server.PROXY)),
     Episode(TroubledWork.add_public, Trouble(Kind.REFUSES, server=Server.PROXY)),
     Episode(TroubledWork.get_main_after_pull, Trouble(Kind.REFUSES)),
     Episode(TroubledWork.add_during_long_command),
+    Mishap(Mishaps.switch_toolchain),
+    Mishap(Mishaps.mistype_public),
+    Mishap(Mishaps.expire_login),
+    Mishap(Mishaps.rename_branch, GITHUB_SSH),
+    Mishap(Mishaps.delete_tag, SELF_HOSTED_HTTPS),
+    Mishap(Mishaps.interrupt_git),
 )
 
 pytestmark = [
@@ -45,7 +54,7 @@ pytestmark = [
 @pytest.mark.timeout(900)
 def test_commands_of_a_working_day_work_during_an_outage(tmp_path: Path) -> None:
     assert GO is not None
-    plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog"), GO, STEPS)
+    plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, STEPS)
     day = run_day(replace(plan, episodes=()), tmp_path, SEED)
     assert not day.failures, day.describe()
     assert {ON_MEMBER, IN_CI, READY, COPIES} <= {result.check for result in day.results}
@@ -55,10 +64,17 @@ def test_commands_of_a_working_day_work_during_an_outage(tmp_path: Path) -> None
 @pytest.mark.timeout(900)
 def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
     assert GO is not None
-    plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog"), GO, steps=0)
+    plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, steps=0)
     programs = replace(plan.programs, checkouts={name: plan.programs.checkouts[name] for name in (TWINNED, DESKTOP)})
     day = run_day(replace(plan, programs=programs, episodes=EPISODES, has_outage=False), tmp_path, SEED)
-    assert not day.failures, day.describe()
+    assert {result.check for result in day.failures} <= {RETRY}, day.describe()  # That check measures time.
     survived = {result.kind for result in day.results if result.check == SAME}
     assert survived >= {Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT, Kind.GAP}
-    assert all(pair.twin.status == 0 for it in day.comparisons if it.trouble.kind is Kind.NONE for pair in it.pairs)
+    assert {result.kind for result in day.results if result.check == SAME_CAUSE} == REFUSALS.keys()
+    assert {COPY, REJECTIONS} <= {result.check for result in day.results}
+
+    twin = [(it.trouble.kind, pair.twin) for it in day.comparisons for pair in it.pairs]
+    assert any("switching to go1.99" in outcome.output for _, outcome in twin)
+    assert [outcome.status for kind, outcome in twin if kind is Kind.STALL] == [128 + signal.SIGINT]
+    for error in (outcome.output for kind, outcome in twin if kind is Kind.NONE and outcome.status):
+        assert any(words.search(error) for words in REFUSALS.values()), error

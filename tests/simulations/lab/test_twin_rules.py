@@ -10,12 +10,24 @@ import pytest
 if sys.platform != "linux":
     pytest.skip("the lab needs Linux", allow_module_level=True)
 
+from simulations.lab.day.company import GITHUB_HTTPS, LARGE_REPOSITORIES, ON_GITHUB, SELF_HOSTED, Conventions
 from simulations.lab.day.outage import PRIVACY
-from simulations.lab.day.site import HTTPS_REPOSITORY as LIB
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Server, Trouble
-from simulations.lab.day.twin import Comparison, Outcome, Pair
-from simulations.lab.day.twin_rules import NO_DOWNGRADE, SAME, TRAFFIC, judge
+from simulations.lab.day.twin import Comparison, Outcome, Pair, Promise
+from simulations.lab.day.twin_rules import (
+    COPY,
+    NO_DOWNGRADE,
+    REJECTIONS,
+    RETRY,
+    SAME,
+    SAME_CAUSE,
+    SKIPPED_UPGRADE,
+    TRAFFIC,
+    judge,
+)
 
+LIB = LARGE_REPOSITORIES[GITHUB_HTTPS]
+NO_BRANCH = "unknown revision master"
 OLDER, CURRENT, NEWER = "v1.9.0", "v1.10.0", "v1.11.0"
 FAILS = ""
 LONG_GAP = Trouble(Kind.GAP, 15)
@@ -37,7 +49,35 @@ def replacing(module: str, comparison: Comparison) -> Comparison:
     return replace(comparison, pairs=[replace(pair, before=before)])
 
 
+def refused(error: str, promise: Promise | None = None, trouble: Trouble = NO_TROUBLE) -> Comparison:
+    """The twin finds no branch. The member reports `error`, or succeeds if that is empty."""
+    files = outcome(CURRENT).files
+    member, twin = Outcome(1 if error else 0, error, files, 1), Outcome(1, NO_BRANCH, files, 1)
+    pair = Pair(f"go get {LIB}@master", {}, files, member, twin, promise or Promise())
+    return Comparison(1, trouble, [pair], 0, 0, [])
+
+
+def skipped(error: str) -> Comparison:
+    """The twin's login is rejected, but it succeeds without an upgrade."""
+    comparison = refused(error, Promise(newest=CURRENT))
+    return replace(comparison, pairs=[replace(comparison.pairs[0], twin=outcome(CURRENT))], twin_rejections=1)
+
+
 CASES = {
+    "a skipped upgrade is reported": (skipped(f"Authentication failed\nuse {CURRENT}"), []),
+    "a skipped upgrade is silent": (skipped(""), [SKIPPED_UPGRADE]),
+    "the same cause": (refused(f"reading URL: 404 Not Found\n{NO_BRANCH}"), []),
+    "another cause": (refused("unknown revision main"), [SAME_CAUSE]),
+    "a refusal as an outage": (refused(f"reading URL: 503 Service Unavailable\n{NO_BRANCH}"), [SAME_CAUSE]),
+    "an old answer after a refusal": (refused(""), [SAME_CAUSE]),
+    "an old answer during an outage": (refused("", trouble=Trouble(Kind.REFUSES)), []),
+    "the newest version is named": (refused(f"{NO_BRANCH}\nuse {CURRENT}", Promise(newest=CURRENT)), []),
+    "the newest version is not named": (refused(NO_BRANCH, Promise(newest=CURRENT)), [SAME_CAUSE]),
+    "a promised copy": (refused("", Promise({LIB: CURRENT})), []),
+    "another copy": (refused("", Promise({LIB: OLDER})), [COPY]),
+    "no copy": (refused(NO_BRANCH, Promise({LIB: CURRENT})), [COPY]),
+    "as many rejections": (replace(refused(NO_BRANCH), member_rejections=2, twin_rejections=2), []),
+    "more rejections": (replace(refused(NO_BRANCH), member_rejections=3, twin_rejections=2), [REJECTIONS]),
     "the same version": (get("latest", NEWER, NEWER), []),
     "an old answer": (get("latest", CURRENT, NEWER), [SAME]),
     "only the member fails": (get("latest", FAILS, NEWER), [SAME]),
@@ -65,10 +105,25 @@ def test_a_comparison_breaks_exactly_these_rules(comparison: Comparison, broken:
     assert [result.check for result in judge([comparison]) if result.failure] == broken
 
 
-def test_a_member_may_make_up_for_one_clone_until_the_next_clean() -> None:
+@pytest.mark.parametrize(("seconds", "broken"), [(20, []), (100, [RETRY])])
+def test_a_retry_must_not_take_much_longer_than_the_twins(seconds: float, broken: list[str]) -> None:
+    history = [get("main", FAILS, FAILS, Trouble(Kind.STALL)), get("main", NEWER, NEWER, seconds=seconds)]
+    assert [result.check for result in judge(history) if result.failure] == broken
+
+
+def test_only_a_wildcard_lets_the_proxy_see_the_owner() -> None:
+    wildcard, plain = Conventions(ON_GITHUB, has_netrc=False), Conventions(SELF_HOSTED, has_netrc=False)
+    assert not wildcard.is_leak("/github.com/!acme!inc/@v/list")
+    assert wildcard.is_leak("/github.com/!acme!inc/lib/@v/list")
+    assert plain.is_leak("/github.com/!acme!inc/@v/list")
+
+
+def test_a_member_has_one_spare_clone_and_may_make_up_for_one_until_the_next_clean() -> None:
     update = get("main", NEWER, NEWER)
     saves = replace(update, twin_bytes=21_000_000)
     spends = replace(update, member_bytes=21_000_000)
     cleans = replace(update, pairs=[replace(update.pairs[0], line="go clean -modcache")])
-    results = [it for it in judge([saves, saves, spends, spends, saves, cleans, spends]) if it.check == TRAFFIC]
-    assert [number for number, result in enumerate(results) if result.failure] == [3, 6]
+    results = [
+        it for it in judge([spends, saves, saves, spends, spends, saves, cleans, spends]) if it.check == TRAFFIC
+    ]
+    assert [number for number, result in enumerate(results) if result.failure] == [4, 7]
