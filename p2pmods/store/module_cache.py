@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
 
 from p2pmods.base.concurrency.supervision import log_internal_error
 from p2pmods.base.errors import InvalidPath, MalformedData, ZipRefused
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
 
 _TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification times, those of FAT
+_MAX_CLONE_LABEL: Final = 4096  # bytes
 
 
 class ModuleCache:
@@ -58,6 +60,16 @@ class ModuleCache:
             return None
         path = Path(name)
         return path if fs.is_inside(self.download, path) else None
+
+    def cloned_repositories(self) -> list[str]:
+        """Return the `HOST/PATH` of each Git repository from which the `go` command has fetched anything. Blocks."""
+        found = []
+        for label in (self.directory / "cache" / "vcs").glob("*.info"):
+            with suppress(OSError, ValueError), fs.stream_regular(label) as file:
+                url = urlsplit(file.read(_MAX_CLONE_LABEL).decode().partition(":")[2])  # The text is `git3:URL`.
+                if any(label.with_suffix("").glob("objects/*/*")):
+                    found.append(f"{url.hostname}{url.path.removesuffix('.git')}")
+        return found
 
     def read_h1(self, key: FileKey) -> str | None:
         """Return the `h1:` hash of a `.mod` file, or the hash that the `go` command recorded for a zip.

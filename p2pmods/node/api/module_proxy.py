@@ -19,7 +19,9 @@ from p2pmods.node.api.module_proxy_responses import (
     explain_failure,
     failure_response,
     file_response,
+    is_access_error,
     listing_response,
+    probe_response,
     refusal_zip,
     unshared_bytes,
 )
@@ -27,8 +29,8 @@ from p2pmods.node.api.response_cache import CachedResponse, ResponseCache
 from p2pmods.node.api.routes import FileRoute, ListRoute, QueryRoute, module_path
 from p2pmods.proxy.fetch.cache_contents import final_file_nowait
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
+from p2pmods.proxy.fetch.query_keys import list_name, query_name
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.fetch.version_lists import list_name, query_name
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.store.trust.evidence import Pin, SourceKind
@@ -152,7 +154,7 @@ class ModuleProxyApi:
                 self._record_served(result, access, client, pinned=pinned, cached_only=cached_only)
         except FetchFailed as failure:
             if await self._is_expected(failure, route, access, import_paths, cached_only=cached_only):
-                return failure_response(failure, strict=False)  # `go` must go on to the parent paths.
+                return probe_response(failure)
             return await self._failed(failure, route, access, falls_back, cached_only=cached_only)
         except StoreError as error:
             store_failure = FetchFailed(
@@ -167,13 +169,14 @@ class ModuleProxyApi:
     ) -> bool:
         """Return whether the request failed only because `go` has tried the path of a package as a module."""
         is_probe = may_be_probe(failure.name)
-        may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (access.strict or is_probe)
+        is_denied = is_probe and is_access_error(failure)
+        may_be_package = is_denied or (failure.verdict is FailureVerdict.UNAVAILABLE and (access.strict or is_probe))
         asks_peers = is_probe and not (cached_only or access.is_public_only)
         is_package = may_be_package and await self.is_package_path(route, cached_only=not asks_peers)
         self._failures.annotate(failure.name, imports, is_package=is_package and is_probe)
         if failure.verdict is FailureVerdict.NOT_FOUND and imports and failure.name.endswith(".info"):
             return await self.is_package_path(route)  # `go` may have the module in its own cache.
-        return access.strict and is_package
+        return is_package and (access.strict or is_denied)
 
     async def _failed(
         self, failure: FetchFailed, route: ModuleRoute, access: Access, falls_back: FallsBack, *, cached_only: bool

@@ -10,9 +10,10 @@ from p2pmods.base.httpd.message import FileBody, Response, text
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.builds.sessions.go_sessions import obstacle_advice
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.proxy.fetch.old_answers import AccessLost
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
-from p2pmods.sources.upstream.errors import UpstreamFailed
+from p2pmods.sources.upstream.errors import AccessDenied, UpstreamFailed, WrongMajorVersion
 
 if TYPE_CHECKING:
     from p2pmods.builds.sessions.session import Access
@@ -107,8 +108,10 @@ def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = 
     enough for `go` to print.
     """
     reason = "" if is_reported else failure.text()
-    cause = failure.tried[-1] if failure.tried and failure.mark is None else None
-    if isinstance(cause, UpstreamFailed) and cause.is_skippable and may_be_probe(failure.name):
+    cause = _upstream_cause(failure)
+    if strict and isinstance(cause, WrongMajorVersion):
+        return text(400, reason, [NO_STORE])  # Of several 404s, `go` would show the one for the package's own path.
+    if cause is not None and cause.is_skippable and may_be_probe(failure.name):
         return text(404, reason, [NO_STORE])  # Any other status would keep `go` from trying the parent paths.
     match failure.verdict:
         case FailureVerdict.NOT_FOUND:
@@ -117,6 +120,26 @@ def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = 
             return text(403, reason, [NO_STORE])
         case FailureVerdict.UNAVAILABLE:
             return text(503 if strict else 404, reason, [NO_STORE])
+
+
+def probe_response(failure: FetchFailed) -> Response:
+    """Return the 404 response for the path of a package, which lets `go` go on to the parent paths."""
+    caching = CACHE_ONE_MINUTE if failure.verdict is FailureVerdict.NOT_FOUND else NO_STORE
+    return text(404, failure.text(), [caching])
+
+
+def is_access_error(failure: FetchFailed) -> bool:
+    """Return whether the upstream has refused this user in a way that would end the search for a package."""
+    cause = _upstream_cause(failure)
+    return isinstance(cause, AccessDenied) and not cause.is_skippable
+
+
+def _upstream_cause(failure: FetchFailed) -> UpstreamFailed | None:
+    """Return the upstream's error, unless one of the node's own rules has decided the failure."""
+    if failure.mark is not None or isinstance(failure, AccessLost) or not failure.tried:
+        return None
+    cause = failure.tried[-1]
+    return cause if isinstance(cause, UpstreamFailed) else None
 
 
 def refusal_zip(failure: FetchFailed) -> Response:

@@ -5,6 +5,7 @@ source, with the help of `peers/` for those that are other nodes. Whatever arriv
 `p2pmods.proxy.ingest`.
 
 - `version_lists.py` answers `@v/list`, `@latest` and queries, and `version_cooldown.py` hides new versions from them.
+  If the upstream fails, `old_answers.py` decides whether the cache may answer, from facts in `upstream_history.py`.
 - `prefetch.py` downloads files before the `go` command requests them.
 - `upstream_block_check.py` and `withdrawals.py` stop serving versions that the upstream has withdrawn or blocked.
 - `cache_contents.py` and `recent_failures.py` track the cached files and the failed requests.

@@ -3,7 +3,7 @@
 These responses can change, so the node requests them from the upstream every time, as `go` does, and a tag that was
 just pushed shows up at once. Versions that were imported or published here are added, because their origin may no
 longer have them. A command that asks for the newest version gets an old answer only if the request has failed, or if
-the host has been silent for SILENCE_TIMEOUT.
+the host has been silent for SILENCE_TIMEOUT, and if the rules in `old_answers.py` allow it.
 
 Offline, the node lists every version that it knows of: those of the last response, and those that it, its bucket or
 its neighbors (the peers that it asks directly) have. A shortened list would make `go get x@latest` downgrade
@@ -26,7 +26,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import trio
 
 from p2pmods.base.concurrency.request_context import fail_fast, is_for_guest
@@ -55,7 +54,10 @@ from p2pmods.go.gomod.version_query import is_list_query, may_move, names_versio
 from p2pmods.go.gomod.zipdirectory import read_directory
 from p2pmods.proxy.fetch.abandoned_queries import AbandonedQueries
 from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.fetch.old_answers import AccessLost, OldAnswer, PastAccess, objection_to
+from p2pmods.proxy.fetch.query_keys import LATEST, LIST, key_of, query_of, request_name
 from p2pmods.proxy.fetch.request import FetchRequest
+from p2pmods.proxy.fetch.upstream_history import UpstreamHistory, listed_versions
 from p2pmods.proxy.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
@@ -65,9 +67,15 @@ from p2pmods.proxy.ingest.fetch_result import (
     FetchResult,
     failure_verdict,
 )
-from p2pmods.sources.upstream.errors import UnknownHost, Unreachable, Unresponsive, UpstreamFailed
+from p2pmods.sources.upstream.errors import AccessDenied, InvalidRevision, Unresponsive
 from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
-from p2pmods.sources.upstream.prefix_search import MAX_DEPTH, is_redundant_probe, needs_newest, unless_redundant
+from p2pmods.sources.upstream.prefix_search import (
+    MAX_DEPTH,
+    is_redundant_probe,
+    needs_newest,
+    seems_to_check_deprecation,
+    unless_redundant,
+)
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import SavedResponse
@@ -90,29 +98,6 @@ MAX_INLINE_PARSE_SIZE: Final = 4 << 10
 # Connecting over a satellite link takes three.
 UNRESPONSIVE_TIMEOUT: Final = 3.2
 MAX_REMEMBERED_LISTS: Final = 4096  # modules
-_LIST: Final = "list"
-_LATEST: Final = "@latest"
-
-log = structlog.get_logger()
-
-
-@dataclass(frozen=True, slots=True)
-class OldAnswer:
-    """Describes a response that came from the cache, because the upstream failed with `cause`."""
-
-    cause: SourceError
-    version: str  # the result of a query, or the newest version in a list
-    highest_known: str  # the highest version of the module on this machine, including pseudo-versions
-
-    def lowered_version(self, path: str, query_key: str, upgrades: Upgrades | None) -> str | None:
-        """Return the requirement that this answer could lower in the client's go.mod, or None.
-
-        If `upgrades` is None, that file is unknown, so any version on this machine may be the required one.
-        """
-        branch = None if query_key in (_LIST, _LATEST) else _strip_prefix(query_key)
-        if upgrades is not None:
-            return upgrades.lowered_by(path, branch, self.version)
-        return None if branch is None or self.highest_known == self.version else self.highest_known
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,6 +166,7 @@ class VersionLists:
         self._failures = failures
         self._cooldown = cooldown
         self._privacy = privacy
+        self._history = UpstreamHistory(sources, local_files, fetcher, privacy)
         # For each module whose versions were last listed without the upstream, the newest of them.
         self._newest_listed: BoundedDict[str, str] = BoundedDict(MAX_REMEMBERED_LISTS)
         self._remote_lists: ModuleSingleflight[list[str]] = ModuleSingleflight(sources.nursery, StoreError)
@@ -207,14 +193,14 @@ class VersionLists:
     async def current_versions(self, path: str) -> VersionResponse | None:
         """Answer `@v/list` only if the upstream responds promptly. Raises StoreError."""
         with suppress(SourceError, MalformedData, FetchFailed):
-            return await self._from_upstream(path, _LIST, partial(self._upstream.fetch_list, path), 0.0)
+            return await self._from_upstream(path, LIST, partial(self._upstream.fetch_list, path), 0.0)
         return None
 
     async def _list(
         self, path: str, *, cached_only: bool = False, upgrades: Upgrades | None = NO_UPGRADES
     ) -> VersionResponse:
         return await self._get(
-            path, _LIST, partial(self._upstream.fetch_list, path), upgrades, cached_only=cached_only
+            path, LIST, partial(self._upstream.fetch_list, path), upgrades, cached_only=cached_only
         )
 
     async def _check_parent_cooldown(self, path: str, failure: FetchFailed) -> None:
@@ -243,9 +229,9 @@ class VersionLists:
         """Answer `@v/<query>.info`, or `@latest` if `query` is None. Raises the same errors as `versions`."""
         if query is None:
             request = partial(self._upstream.fetch_latest, path, for_go=for_go)
-            return await self._get(path, _LATEST, request, upgrades, cached_only=cached_only)
+            return await self._get(path, LATEST, request, upgrades, cached_only=cached_only)
         request = partial(self._upstream.fetch_query, path, query)
-        return await self._get(path, _query_key(query), request, upgrades, cached_only=cached_only)
+        return await self._get(path, key_of(query), request, upgrades, cached_only=cached_only)
 
     async def is_package(self, path: str, query: str | None, *, cached_only: bool) -> bool:
         """Return whether `path` is a directory in an available module, and so is not a module itself.
@@ -293,7 +279,7 @@ class VersionLists:
 
     async def _find_known_for(self, path: str, query: str | None) -> _Known:
         """Return the known versions, after asking other machines for the one that `query` names, or for all."""
-        wanted = None if query is None else self._wanted(path, _query_key(query))
+        wanted = None if query is None else self._wanted(path, key_of(query))
         return await self._find_known(path, await self._remote_versions(path, wanted))
 
     async def _is_in_known_module(self, parent: str, known: _Known, query: str | None, path: str) -> bool:
@@ -338,7 +324,7 @@ class VersionLists:
             *await trio.to_thread.run_sync(self._local_files.complete_versions, path),
             *await self._remote_versions(path, kind=FileKind.ZIP),
         }
-        known = await self._find_known(path, versions)
+        known = await self._without_dropped(path, await self._find_known(path, versions))
         return latest_of(versions.intersection(known.versions))
 
     async def _get(
@@ -346,44 +332,44 @@ class VersionLists:
     ) -> VersionResponse:
         if cached_only:
             return await self._from_cache(path, query_key, [CachedOnlyMiss()], peer_versions=None)
-        answer = partial(self._answer, path, query_key, request)
         is_decisive = _decides_version(query_key)
+        answer = partial(self._answer, path, query_key, request, is_decisive=is_decisive)
         timeout = SILENCE_TIMEOUT if is_decisive else UNRESPONSIVE_TIMEOUT
         response = await self._singleflight.get(path, (path, query_key, timeout), partial(answer, timeout))
         if response is not None and response.old is not None and is_decisive:
             may_reply = isinstance(response.old.cause, Unresponsive)
-            if may_reply and response.old.lowered_version(path, query_key, upgrades):
+            if may_reply and objection_to(response.old, upgrades) is not None:
                 response = response if await is_redundant_probe(path) else None
         if response is None:  # Each client gets an attempt of its own, with the time that `go` would give it.
             response = await answer(math.inf)
             assert response is not None
         if (old := response.old) is None:
             return response
-        if not _decides_version(query_key):
+        is_excused = isinstance(old.cause, AccessDenied) and await seems_to_check_deprecation()
+        if is_excused or not _decides_version(query_key):
             return replace(response, body=response.readable or response.body, old=None)
         if not is_decisive:  # The command's other requests have since shown that it is searching for a module.
             return await self._get(path, query_key, request, upgrades, cached_only=False)
-        if upgrades is not None and upgrades.is_optional(path) and await self._skips_upgrade(path, old):
-            raise FetchFailed(_name(path, query_key), FailureVerdict.NOT_FOUND, [old.cause])
-        if higher := old.lowered_version(path, query_key, upgrades):
-            summary = f"the last known answer would be a downgrade from {higher}"
-            advice = f"try again later, or request the version {old.version}"
-            raise FetchFailed(_name(path, query_key), FailureVerdict.UNAVAILABLE, [old.cause], summary, advice)
+        await self._check_old(old, upgrades)
         return response
 
-    async def _skips_upgrade(self, path: str, old: OldAnswer) -> bool:
-        """Return whether `go get -u` should keep the module's version, as it does if it cannot find the repository.
-
-        If the repository may not exist at all, the team's versions take its place, provided that they are complete.
-        """
-        cause = old.cause
-        if not isinstance(cause, UpstreamFailed) or not cause.is_skippable:
-            return False
-        is_host_down = isinstance(cause, Unreachable) and not isinstance(cause, UnknownHost)
-        return is_host_down or await self._newest_complete(path) != old.version
+    async def _check_old(self, old: OldAnswer, upgrades: Upgrades | None) -> None:
+        """Raise FetchFailed if the client may not have the old answer."""
+        objection = objection_to(old, upgrades)
+        if objection is None and (without_zip := objection_to(old, upgrades, is_complete=False)) is not None:
+            # Finding the zip takes a request to peers, so it is looked for only if it makes a difference.
+            objection = None if await self._newest_complete(old.path) == old.version else without_zip
+        if isinstance(objection, AccessLost):
+            self._failures.add(objection)
+        if objection is not None:
+            raise objection
+        if isinstance(old.cause, Refused):  # The client cannot tell that the refusal may hide newer versions.
+            self._failures.count(
+                FetchFailed(request_name(old.path, old.query_key), FailureVerdict.REFUSED, [old.cause])
+            )
 
     async def _answer(
-        self, path: str, query_key: str, request: UpstreamQuery, timeout: float
+        self, path: str, query_key: str, request: UpstreamQuery, timeout: float, *, is_decisive: bool
     ) -> VersionResponse | None:
         """Answer from the upstream, or else from the cache. Return None if only a longer wait can help."""
         cause: SourceError
@@ -393,33 +379,59 @@ class VersionLists:
             cause = Unavailable("upstream", str(error))
         except SourceError as error:
             cause = error.with_traceback(None)
+        if isinstance(cause, InvalidRevision) and is_decisive and query_key not in (LIST, LATEST):
+            await self._history.forget(path, query_key)
         try:
-            response = await self._fall_back(path, query_key, cause)
-        except FetchFailed:
+            response = await self._fall_back(path, query_key, cause, is_decisive=is_decisive)
+        except FetchFailed as failure:
+            if isinstance(cause, AccessDenied) and is_decisive and not failure.policy:
+                await self._check_access(path, query_key, cause)
             if not isinstance(cause, Unresponsive) or timeout == math.inf or await is_redundant_probe(path):
                 raise
             return None
         if isinstance(cause, Unresponsive) and cause.host and timeout >= SILENCE_TIMEOUT:
             repeat = partial(self._from_upstream, path, query_key, request, MAX_SILENCE_TIMEOUT)
             self._abandoned.finish(path, query_key, cause.host, repeat)
-        old = await trio.to_thread.run_sync(self._describe_old, path, query_key, response.body, cause)
-        if old is not None and query_key == _LIST and len(response.body) <= MAX_INLINE_PARSE_SIZE:
+        version = await self._selected_version(path, query_key, response.body)
+        if version is None:  # After an empty list, `go` requests `@latest`.
+            return response
+        if not is_decisive:  # No rule applies, so the other facts are not needed.
+            return replace(response, old=OldAnswer(path, query_key, cause, version, version))
+        return replace(response, old=await self._describe_old(path, query_key, cause, version))
+
+    async def _check_access(self, path: str, query_key: str, cause: AccessDenied) -> None:
+        """Raise AccessLost if that explains the failure of a request to which there is no old answer."""
+        known = await self._without_dropped(path, await self._find_known(path, ()))
+        if known.newest is not None:
+            objection = objection_to(await self._describe_old(path, query_key, cause, known.newest), NO_UPGRADES)
+            if isinstance(objection, AccessLost):
+                raise objection
+
+    async def _selected_version(self, path: str, query_key: str, body: bytes) -> str | None:
+        """Return the version that `go` takes from a response, or None for an empty list."""
+        if query_key != LIST:
+            return parse_info(body).version
+        if len(body) <= MAX_INLINE_PARSE_SIZE:
             with suppress(MalformedData, FetchFailed):  # The newest version may be retracted.
-                old = replace(old, version=await resolve_latest(path, response.body, self._read_cached_mod))
-        return replace(response, old=old)
+                return await resolve_latest(path, body, self._read_cached_mod)
+        return await trio.to_thread.run_sync(lambda: latest_of(listed_versions(body)))
 
     async def _read_cached_mod(self, module: ModuleVersion) -> bytes:
         return await self._fetcher.read(module, FileKind.MOD, cached_only=True)
 
-    def _describe_old(self, path: str, query_key: str, body: bytes, cause: SourceError) -> OldAnswer | None:
-        """Return None for an empty list, after which `go` requests `@latest`. Blocks."""
-        if query_key == _LIST:
-            version = latest_of(line.partition(" ")[0] for line in body.decode().splitlines())
-        else:
-            version = parse_info(body).version
-        if version is None:
-            return None
-        return OldAnswer(cause, version, sort_versions([version, *self._collect_known(path, None).available])[-1])
+    async def _describe_old(self, path: str, query_key: str, cause: SourceError, version: str) -> OldAnswer:
+        """Collect the facts for `objection_to`."""
+        cached = (await trio.to_thread.run_sync(self._collect_known, path, None)).available
+        highest = (await trio.to_thread.run_sync(sort_versions, [version, *cached]))[-1]
+        is_dropped = bool(await self._history.dropped_tags(path, [version]))
+        old = OldAnswer(path, query_key, cause, version, highest, is_dropped)
+        if not isinstance(cause, AccessDenied):
+            return old
+        access = await self._history.past_access(path, cause.source)
+        if access is PastAccess.NOTHING:
+            return old
+        is_published = await self._history.is_published(ModuleVersion(path, version), cause.source, access)
+        return replace(old, past_access=access, is_published=is_published)
 
     async def _from_upstream(
         self, path: str, query_key: str, request: UpstreamQuery, timeout: float
@@ -439,39 +451,18 @@ class VersionLists:
             _, newest = await _parse(path, query_key, shown)
             if highest != newest:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
-        save = partial(self._save, path, query_key, SavedResponse(checked, source), newest)
-        try:
-            if not is_for_guest():
-                await self._writes.write((path, query_key), checked, save)
-        except StoreError as error:
-            log.warning(
-                "served a version query but failed to cache the response", of=_name(path, query_key), error=str(error)
-            )
+        await self._history.save(path, query_key, SavedResponse(checked, source), newest)
         return VersionResponse(shown, source.kind, withheld)
-
-    def _save(self, path: str, query_key: str, response: SavedResponse, newest: list[str]) -> None:
-        """Save a response. Blocks, for a long time if the module has many versions and its list file is rewritten."""
-        self._store.upstream_lists.save_response(path, query_key, response)
-        self._store.record_versions(path, newest)
-
-    def _load(self, path: str, query_key: str) -> bytes | None:
-        """Return the upstream's last response to a list or query."""
-        if (queued := self._writes.get((path, query_key))) is not None:
-            return queued
-        try:
-            saved = self._store.upstream_lists.load_response(path, query_key)
-        except StoreError as error:
-            log.warning("failed to read a cached version query", of=_name(path, query_key), error=str(error))
-            return None
-        return None if saved is None else saved.body
 
     def _highest_listed(self, path: str) -> list[str]:
         """Return versions that include the highest one that the upstream has ever listed. Blocks."""
-        queued = [(key, body) for key in (_LIST, _LATEST) if (body := self._writes.get((path, key)))]
+        queued = [(key, body) for key in (LIST, LATEST) if (body := self._writes.get((path, key)))]
         unsaved = [version for key, body in queued for version in _canonicalize(path, key, body)[1]]
         return [*unsaved, *filter(None, [self._store.upstream_lists.highest(path)])]
 
-    async def _fall_back(self, path: str, query_key: str, cause: SourceError) -> VersionResponse:
+    async def _fall_back(
+        self, path: str, query_key: str, cause: SourceError, *, is_decisive: bool
+    ) -> VersionResponse:
         """Answer after the upstream has failed, from the versions that this node and its neighbors have cached.
 
         If there are none, and only this request has failed, use the upstream's last response. Raises FetchFailed.
@@ -481,27 +472,26 @@ class VersionLists:
         try:
             ask_peers = partial(self._remote_versions, path, self._wanted(path, query_key), is_outage=is_outage)
             peer_versions = await unless_redundant(path, ask_peers, list[str])
-            response = await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
+            return await self._from_cache(
+                path, query_key, tried, peer_versions=peer_versions, is_decisive=is_decisive
+            )
         except FetchFailed as failure:
             is_isolated = is_outage and not isinstance(cause, Unresponsive) and not self._upstream.state.is_down
-            if not is_isolated or (saved := self._load(path, query_key)) is None:
+            if not is_isolated or (saved := self._history.load(path, query_key)) is None:
                 self._failures.add(failure)
                 raise
             allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved))
             return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
-        if isinstance(cause, Refused):  # The client cannot tell that an expired token hides newer versions.
-            self._failures.count(FetchFailed(_name(path, query_key), FailureVerdict.REFUSED, tried))
-        return response
 
     async def _add_imported(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the upstream's response as it would be if the upstream had the imported versions too."""
-        if query_key not in (_LIST, _LATEST) or is_for_guest():
+        if query_key not in (LIST, LATEST) or is_for_guest():
             return body
         try:
             imported = self._store.imported_versions(path, self._bucket_url)
         except StoreError:  # `_save` reports it.
             return body
-        if imported and query_key == _LIST:
+        if imported and query_key == LIST:
             return await trio.to_thread.run_sync(_add_tags, body, imported)
         if imported and latest_of([*imported, version := parse_info(body).version]) != version:
             with suppress(MalformedData, FetchFailed):  # The list decides, because a version may be retracted.
@@ -538,7 +528,7 @@ class VersionLists:
         """Return the response without the versions that may not be used. Raises FetchFailed if none is left."""
         if not self._store.policy.covers(path):
             return body
-        if query_key != _LIST:
+        if query_key != LIST:
             denied = self._store.policy.unlisted(path, [parse_info(body).version])
             return await self._resolve_again(path, query_key, denied) if denied else body
         lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
@@ -552,11 +542,11 @@ class VersionLists:
 
     async def _resolve_again(self, path: str, query_key: str, denied: dict[str, Mark]) -> bytes:
         """Answer a query from the allowed versions, because the upstream chose a `denied` one. Raises FetchFailed."""
-        if query_key != _LATEST and not is_list_query(query_key):  # A branch or a commit has no alternative.
+        if query_key != LATEST and not is_list_query(query_key):  # A branch or a commit has no alternative.
             raise self._all_denied(path, query_key, denied)
         try:
             listed, read_mod = (await self._list(path)).body, self._cooldown.read_mod
-            if query_key == _LATEST:
+            if query_key == LATEST:
                 version = await resolve_latest(path, listed, read_mod)
             else:
                 version = await resolve_query(path, listed, read_mod, query_key)
@@ -568,15 +558,15 @@ class VersionLists:
         """Return the error for a request to which only the `denied` versions would be an answer."""
         newest = latest_of(denied)
         assert newest is not None
-        is_all_denied = query_key == _LIST and all(mark.state is MarkState.DENIED for mark in denied.values())
+        is_all_denied = query_key == LIST and all(mark.state is MarkState.DENIED for mark in denied.values())
         subject = f"every available version of {path}" if is_all_denied else ""
-        return refused_failure(_name(path, query_key), denied[newest], subject)
+        return refused_failure(request_name(path, query_key), denied[newest], subject)
 
     async def _apply_cooldown(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that the cooldown hides. Raises AllTooYoung if none is left."""
-        if query_key not in (_LIST, _LATEST) or not self._cooldown.covers(path):
+        if query_key not in (LIST, LATEST) or not self._cooldown.covers(path):
             return body
-        if query_key == _LATEST:
+        if query_key == LATEST:
             return await self._latest_old_enough(path, body)
         lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
         if not lines:
@@ -584,7 +574,7 @@ class VersionLists:
             return body
         visible = await self._cooldown.old_enough(path, list(lines))
         if not visible:
-            raise await self._all_hidden(path, _LIST, latest_of(lines))
+            raise await self._all_hidden(path, LIST, latest_of(lines))
         return body if len(visible) == len(lines) else "".join(f"{lines[version]}\n" for version in visible).encode()
 
     async def _latest_old_enough(self, path: str, body: bytes) -> bytes:
@@ -594,7 +584,7 @@ class VersionLists:
         try:
             return await self._latest_listed(path)
         except MalformedData:  # the list is empty, or has only retracted versions
-            raise await self._all_hidden(path, _LATEST, version) from None
+            raise await self._all_hidden(path, LATEST, version) from None
 
     async def _check_untagged(self, path: str) -> None:
         """Raise AllTooYoung if the newest commit of a module without tags is too young.
@@ -602,27 +592,36 @@ class VersionLists:
         `go` would request `@latest` next, but it does not show the user why that fails.
         """
         with suppress(SourceError, MalformedData):
-            _, (version,) = _canonicalize(path, _LATEST, (await self._upstream.fetch_latest(path))[0])
+            _, (version,) = _canonicalize(path, LATEST, (await self._upstream.fetch_latest(path))[0])
             if await self._cooldown.is_young(ModuleVersion(path, version)):
-                raise await self._all_hidden(path, _LIST, version)
+                raise await self._all_hidden(path, LIST, version)
 
     async def _all_hidden(self, path: str, query_key: str, newest: str | None) -> AllTooYoung:
         assert newest is not None
-        failure = await self._cooldown.refusal(_name(path, query_key), ModuleVersion(path, newest))
+        failure = await self._cooldown.refusal(request_name(path, query_key), ModuleVersion(path, newest))
         self._failures.add(failure)
         return failure
 
     async def _from_cache(
-        self, path: str, query_key: str, tried: list[SourceError], *, peer_versions: list[str] | None
+        self,
+        path: str,
+        query_key: str,
+        tried: list[SourceError],
+        *,
+        peer_versions: list[str] | None,
+        is_decisive: bool = False,
     ) -> VersionResponse:
         """Answer from the versions that are cached here and from `peer_versions`, which neighbors can deliver.
 
         If `peer_versions` is None, the client wants to know only what is cached, so the cooldown does not apply.
+        `is_decisive` is the result of `_decides_version`.
         """
         await self._write_behind.wait_committed({path})
         known = await trio.to_thread.run_sync(self._collect_known, path, peer_versions)
-        if query_key not in (_LIST, _LATEST):
+        if query_key not in (LIST, LATEST):
             return self._cached_query(path, query_key, known, tried)
+        if is_decisive:
+            known = await self._without_dropped(path, known)
         if peer_versions is not None:
             newest = known.newest
             known = await self._without_hidden(path, known)
@@ -631,13 +630,13 @@ class VersionLists:
         if known.denied and not known.versions:
             raise self._all_denied(path, query_key, known.denied)
         if not known.available or known.newest is None:
-            raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
+            raise FetchFailed(request_name(path, query_key), failure_verdict(tried), tried)
         if peer_versions is not None:
             if await is_redundant_probe(path) and await self._newest_complete(path) != known.newest:
                 # `go` would wait for the missing zip, although it finds its package in a nested module.
-                raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
+                raise FetchFailed(request_name(path, query_key), failure_verdict(tried), tried)
             self._newest_listed[path] = known.newest
-        describe = self._format_list if query_key == _LIST else partial(self._latest_info, path)
+        describe = self._format_list if query_key == LIST else partial(self._latest_info, path)
         is_unreadable = bool(known.readable) and known.newest not in known.readable
         readable = await describe(await trio.to_thread.run_sync(known.up_to_readable)) if is_unreadable else None
         return VersionResponse(await describe(known.versions), SourceKind.STORE, readable=readable)
@@ -659,6 +658,11 @@ class VersionLists:
         """Return the versions that an offline list would have, given those that other machines have."""
         return await self._without_hidden(path, await trio.to_thread.run_sync(self._collect_known, path, remote))
 
+    async def _without_dropped(self, path: str, known: _Known) -> _Known:
+        """Leave out the tags that the upstream has dropped from its list."""
+        dropped = await self._history.dropped_tags(path, known.versions)
+        return await trio.to_thread.run_sync(known.only, set(known.versions) - dropped) if dropped else known
+
     async def _without_hidden(self, path: str, known: _Known) -> _Known:
         """Leave out the versions that the cooldown hides, and those that a hidden or denied version retracts."""
         if not known.available or not (known.denied or self._cooldown.covers(path)):
@@ -678,42 +682,42 @@ class VersionLists:
         readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
         available = readable | self._local_files.pinned_by_builds(path)
         seen = {*available, *kinds, *self._highest_listed(path)}
-        if remote is not None and (saved := self._load(path, _LIST)) is not None:
-            seen.update(line.partition(" ")[0] for line in saved.decode().splitlines())
+        if remote is not None and (saved := self._history.load(path, LIST)) is not None:
+            seen.update(listed_versions(saved))
         denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
         return _Known(seen, None, available, readable, denied).only(seen.difference(denied))
 
     def _wanted(self, path: str, query_key: str) -> str | None:
         """Return the version that a query last resolved to, or else the query. It is None for the newest version."""
-        if query_key in (_LIST, _LATEST):
+        if query_key in (LIST, LATEST):
             return None
-        saved = self._load(path, query_key)
-        return _strip_prefix(query_key) if saved is None else parse_info(saved).version
+        saved = self._history.load(path, query_key)
+        return query_of(query_key) if saved is None else parse_info(saved).version
 
     def _choose(self, path: str, query: str | None, versions: Collection[str]) -> str | None:
         """Return the one of `versions` that `query` names, or the latest if it is None."""
-        wanted = None if query is None else self._wanted(path, _query_key(query))
+        wanted = None if query is None else self._wanted(path, key_of(query))
         return latest_of(version for version in versions if wanted is None or names_version(wanted, version))
 
     def _cached_query(self, path: str, query_key: str, known: _Known, tried: list[SourceError]) -> VersionResponse:
         """Answer a query with the version that it last resolved to or that it names, if that is available."""
-        saved = self._load(path, query_key)
-        query = _strip_prefix(query_key)
+        saved = self._history.load(path, query_key)
+        query = query_of(query_key)
         version = self._choose(path, query, known.available) if saved is None else parse_info(saved).version
         if version is None:
-            raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
+            raise FetchFailed(request_name(path, query_key), failure_verdict(tried), tried)
         if denied := self._store.policy.unlisted(path, [version]):
             raise self._all_denied(path, query_key, denied)
         if version not in known.available:
             hint = f"{query} last resolved to {version}, which is not cached"
-            raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
+            raise FetchFailed(request_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
         body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved
         return VersionResponse(body, SourceKind.STORE)
 
 
 def _decides_version(query_key: str) -> bool:
     """Return whether an old answer to this request could change which version the calling task's command gets."""
-    return needs_newest() if query_key in (_LIST, _LATEST) else may_move(_strip_prefix(query_key))
+    return needs_newest() if query_key in (LIST, LATEST) else may_move(query_of(query_key))
 
 
 def _add_tags(body: bytes, versions: list[str]) -> bytes:
@@ -748,29 +752,6 @@ def _missing_newest_verdict(tried: list[SourceError]) -> FailureVerdict:
     )
 
 
-def _query_key(query: str) -> str:
-    """Return the key under which a query's response is stored. A branch named `list` gets a prefix."""
-    return f"?{query}" if query in (_LIST, _LATEST) else query
-
-
-def list_name(path: str) -> str:
-    """Return the name of a module's version list in failures and reports."""
-    return f"{path}/@v/list"
-
-
-def query_name(path: str, query: str | None) -> str:
-    """Return the name of a query in failures and reports. None stands for `@latest`."""
-    return f"{path}@{query or 'latest'}"
-
-
-def _name(path: str, query_key: str) -> str:
-    return list_name(path) if query_key == _LIST else query_name(path, _strip_prefix(query_key))
-
-
-def _strip_prefix(query_key: str) -> str:
-    return query_key.lstrip("@?")
-
-
 async def _parse(path: str, query_key: str, body: bytes) -> tuple[bytes, list[str]]:
     """Call `_canonicalize`, in a thread unless the body is short, because the longest lists take seconds."""
     if len(body) <= MAX_INLINE_PARSE_SIZE:
@@ -783,7 +764,7 @@ def _canonicalize(path: str, query_key: str, body: bytes) -> tuple[bytes, list[s
 
     Raises MalformedData.
     """
-    if query_key == _LIST:
+    if query_key == LIST:
         listed = parse_list(body, path)
         newest = latest_of_sorted([item.version for item in listed])
         lines = (f"{item.version} {item.time}" if item.time else item.version for item in listed)
@@ -793,4 +774,4 @@ def _canonicalize(path: str, query_key: str, body: bytes) -> tuple[bytes, list[s
         ModuleVersion(path, version)
     except (InvalidPath, InvalidVersion) as error:
         raise MalformedData("info", f"not a valid version of {path}: {error}") from error
-    return body, [version] if query_key == _LATEST else []
+    return body, [version] if query_key == LATEST else []

@@ -50,8 +50,20 @@ class InvalidRevision(UpstreamNotFound):
     """The repository exists, but it has no such branch, tag or commit, or that is not a version of the module."""
 
 
+class WrongMajorVersion(InvalidRevision):
+    """The tag exists, but the path lacks its major version suffix. `go` reports this before any "not found"."""
+
+
 class UpstreamRefused(UpstreamFailed, Refused):
     """The upstream refused the request (401, 403 or 451), or this node's own rules forbid it."""
+
+
+class AccessDenied(UpstreamRefused):
+    """The host does not let this user read the module, although it may accept their login for others."""
+
+
+class LoginRejected(AccessDenied):
+    """The user's token or key is missing or was rejected, or logging in needs a prompt."""
 
 
 class RedirectRefused(UpstreamRefused):

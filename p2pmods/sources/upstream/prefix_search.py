@@ -30,6 +30,7 @@ from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 from p2pmods.base.errors import InvalidPath, NotFound
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import escape_path
+from p2pmods.go.gomod.version_query import may_move
 from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed
 
 if TYPE_CHECKING:
@@ -180,6 +181,12 @@ def needs_newest() -> bool:
     return probe is None or probe.needs_newest()
 
 
+async def seems_to_check_deprecation() -> bool:
+    """Return whether an unidentified client's request looks like the one that ends `go run PACKAGE@VERSION`."""
+    probe = _current.get()
+    return probe is not None and await probe.follows_exact_search()
+
+
 class PrefixProbe:
     """One request that may be part of a prefix search."""
 
@@ -262,6 +269,15 @@ class PrefixProbe:
         if not is_target and self._search.may_downgrade():  # The modules that require a target go down their lists.
             return True
         return not self._search.is_dependency(self.path, None) and bool(self._import_paths())
+
+    async def follows_exact_search(self) -> bool:
+        """See `seems_to_check_deprecation`. Only a search requests the bare host, so that shows its query."""
+        if self._search.is_identified or self._version is not None:
+            return False
+        await trio.sleep_until(self._all_arrived)
+        host = self.path.partition("/")[0]
+        endpoints = [endpoint for path, endpoint in self._search.requested if path == host]
+        return bool(endpoints) and not may_move(endpoints[-1].removeprefix("@v/").removesuffix(".info"))
 
     async def is_redundant(self, *, only_if_nested: bool = False, cached_only: bool = False) -> bool:
         """See `is_redundant_probe`."""

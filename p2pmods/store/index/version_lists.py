@@ -67,6 +67,20 @@ class UpstreamLists:
         sql = "SELECT body, source_kind, source_id, at, seal FROM answers WHERE path = ? AND query = ?"
         return next(iter(self._database.read_as(decode, sql, (path, query))), None)
 
+    def delete_response(self, path: str, query: str) -> None:
+        sql = "DELETE FROM answers WHERE path = ? AND query = ?"
+        self._database.write(lambda connection: connection.execute(sql, (path, query)))
+
+    def served_paths(self, upstream: str, prefix: str) -> list[str]:
+        """Return the paths that start with `prefix` and have a response or a file from the named upstream."""
+        sql = (
+            "SELECT DISTINCT path FROM (SELECT path, source_kind, source_id FROM answers"
+            " UNION ALL SELECT path, source_kind, source_id FROM files)"
+            " WHERE path >= ?2 AND path < ?2 || char(127)"
+            " AND source_kind IN ('upstream', 'vcs') AND instr(source_id, ?1)"
+        )
+        return self._database.read_as(lambda row: str(row[0]), sql, (upstream, prefix))
+
     def highest(self, path: str) -> str | None:
         """Return the version that the `go` command would pick as the latest of all ever seen, or None."""
 

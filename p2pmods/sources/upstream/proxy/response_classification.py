@@ -11,7 +11,10 @@ from urllib.parse import unquote
 
 from p2pmods.base.errors import printable
 from p2pmods.sources.upstream.errors import (
+    AccessDenied,
     CaptivePortal,
+    InvalidRevision,
+    LoginRejected,
     MalwareNotice,
     RedirectRefused,
     UpstreamFailed,
@@ -31,6 +34,7 @@ _TRANSIENT: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
 THROTTLING_STATUSES: Final = frozenset({429, 503})  # sent by a server that accepts no more requests or connections
 _REFUSALS: Final = frozenset({401, 403, 451})
 _MALWARE_NOTICE: Final = b"considers this module to be malicious"  # the wording of the public mirror
+_UNKNOWN_REVISION: Final = b"unknown revision "  # the wording of `go`, which proxies pass on
 _WEB_PAGE: Final = "returned an HTML page instead of the file (captive portal or login page?)"
 
 
@@ -112,13 +116,16 @@ def raise_for_status(
     if detail := error_detail(head.headers.get("content-type", ""), body):
         reason = f"{reason}: {detail}"
     if status in (404, 410):
-        raise UpstreamNotFound(source, reason, status=status)
+        kind = InvalidRevision if _UNKNOWN_REVISION in body else UpstreamNotFound
+        raise kind(source, reason, status=status)
     if status == 401:
         missing = "credentials are required (netrc or GOAUTH)"
         explanation = "the credentials were rejected" if had_credentials else missing
-        raise UpstreamRefused(source, f"{reason}; {explanation}", status=status)
+        raise LoginRejected(source, f"{reason}; {explanation}", status=status)
     if status == http.HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED:
         raise CaptivePortal(source, reason, status=status)
+    if status == 403 and had_credentials and refusal is UpstreamRefused:
+        raise AccessDenied(source, reason, status=status)
     if status in _REFUSALS:
         raise refusal(source, reason, status=status)
     error = UpstreamUnavailable(source, reason, status=status)

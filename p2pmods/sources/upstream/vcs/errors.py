@@ -22,14 +22,17 @@ from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.go.gomod.patterns import PathMatcher, Patterns
 from p2pmods.sources.upstream.errors import (
+    AccessDenied,
     InvalidImportPath,
     InvalidRevision,
+    LoginRejected,
     UnknownHost,
     Unreachable,
     UpstreamFailed,
     UpstreamNotFound,
     UpstreamRefused,
     UpstreamUnavailable,
+    WrongMajorVersion,
 )
 from p2pmods.sources.upstream.net.internal_addresses import is_fake_address, is_internal_address, is_internal_name
 from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
@@ -73,8 +76,13 @@ class InternalHostGuard:
 
         A name that does not resolve is left for `go` to report.
         """
-        if not self._allowed.matches(path):
+        if self._allowed.matches(path):
+            return
+        try:
             await self._check_host("https", path.partition("/")[0])
+        except UpstreamRefused as error:
+            error.is_skippable = "/" not in path  # A probe for the bare host must not hide a typo in a private path.
+            raise
 
     async def check_url(self, url: str, path: str) -> None:
         """Like `check`, for the repository `url` (or `git@host:path`) that was used for module `path`."""
@@ -138,6 +146,7 @@ _NEWER_GO: Final = re.compile(r"requires go >= ([0-9][0-9A-Za-z.]*)")
 _NO_GIT: Final = re.compile(r"executable file not found")
 
 _GO_GET_FAILURE: Final = re.compile(r'unrecognized import path "[^"]*": (?:reading \S+: (?P<status>[0-9]{3}) )?')
+_REFUSALS: Final = {"401": LoginRejected, "403": AccessDenied, "451": UpstreamRefused}
 _SKIPPABLE: Final = re.compile(r"unrecognized import path|GOVCS disallows|protocol found for|: invalid version: ")
 _NO_LOGIN: Final = re.compile(r"could not read (username|password)", re.IGNORECASE)
 
@@ -147,6 +156,7 @@ _VERDICTS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tup
     for kind, words in (
         (InvalidImportPath, r'invalid \S+ import path "|invalid version control suffix|: malformed module path'),
         (InvalidImportPath, r"no modules on example\.net|rsc\.io is not a module"),
+        (WrongMajorVersion, r"module path must match major version"),
         (InvalidRevision, r"(unknown|ambiguous) revision |invalid pseudo-version|must match|is not a tag\)"),
         (InvalidRevision, r"(module paths?|missing \S*go\.mod) .*at revision "),
         (UpstreamNotFound, r"no matching versions|cannot contain module|parsing (\S*go\.mod|\S+\.mod):"),
@@ -163,9 +173,15 @@ _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]]
         (NeedsNewerGo, _NEWER_GO.pattern),
         (UpstreamUnavailable, _NO_GIT.pattern),
         (UpstreamNotFound, r"404 not found|410 gone|returned error: 4(04|10)"),
-        (UpstreamRefused, r"401 unauthorized|403 forbidden|returned error: 40[13]|GOVCS disallows"),
-        (UpstreamRefused, r"transport '[^']*' not allowed|authentication failed|permission denied|host key verific"),
-        (UpstreamRefused, rf"access denied|{_NO_LOGIN.pattern}"),
+        # `git daemon` has no logins, and says this about a repository that is gone.
+        (UpstreamRefused, r"GOVCS disallows|transport '[^']*' not allowed|repository not exported"),
+        (LoginRejected, r"401 unauthorized|returned error: 401|authentication fail|basic: access denied"),
+        (LoginRejected, rf"{_NO_LOGIN.pattern}|unable to get password|host key verific"),
+        (LoginRejected, r"permission denied( \(|, please)|\n\s*permission denied"),  # from SSH, not from a disk
+        (LoginRejected, r"SAML SSO|single sign-on|(key|token|password) (has |is )?expired"),
+        (LoginRejected, r"account (is|has been) (suspended|blocked|deactivated)"),
+        (AccessDenied, r"403 forbidden|returned error: 403|access denied|permission to .* denied|IP allow list"),
+        (UpstreamRefused, r"permission denied"),
         (UpstreamUnavailable, r"returned error: 4[0-9]{2}"),
         (
             Unreachable,
@@ -224,6 +240,8 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     kind = _error_class(text)
     if advice and _NO_LOGIN.search(text):
         kind = UpstreamNotFound  # Hosts ask an anonymous client to log in to any repository that does not exist.
+    elif auth_advice and issubclass(kind, AccessDenied):
+        kind = UpstreamRefused  # The user's login has not been tried.
     elif _NO_LOGIN.search(text):
         advice = "confirm the import path was entered correctly, and if the repository is private, log in to its host"
     # `go` must not take an outage for a missing version. But it does skip a path whose host it cannot ask for the
@@ -239,8 +257,8 @@ def _error_class(text: str) -> type[UpstreamFailed]:
         # The host has responded, so it is not unreachable, whatever the body says.
         if go_get["status"] in ("404", "410"):
             return UpstreamNotFound
-        if go_get["status"] in ("401", "403", "451"):
-            return UpstreamRefused
+        if go_get["status"] in _REFUSALS:
+            return _REFUSALS[go_get["status"]]
         if go_get["status"] or re.search(r"read: connection reset|unexpected EOF", text):
             return UpstreamUnavailable
     if not _PROGRAM_FAILURE.search(text) and "server response:" not in text:

@@ -12,8 +12,10 @@ from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.api.module_proxy_responses import failure_response
 from p2pmods.proxy.ingest.fetch_result import FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import (
+    AccessDenied,
     InvalidImportPath,
     InvalidRevision,
+    LoginRejected,
     StepFailures,
     Unreachable,
     UpstreamNotFound,
@@ -40,8 +42,8 @@ NO_LOGIN = "fatal: could not read Username for 'https://a.example': terminal pro
     ("text", "kind", "status"),
     [
         (f"{READING}404 Not Found\n\tserver response: permission denied", UpstreamNotFound, 404),
-        (f"{READING}401 Unauthorized", UpstreamRefused, 404),
-        (f"{READING}403 Forbidden\n\tserver response: 404 not found", UpstreamRefused, 404),
+        (f"{READING}401 Unauthorized", LoginRejected, 404),
+        (f"{READING}403 Forbidden\n\tserver response: 404 not found", AccessDenied, 404),
         (f"{READING}429 Too Many Requests", UpstreamUnavailable, 404),
         (f"{READING}500 Internal Server Error", UpstreamUnavailable, 404),
         (f"{FETCH}EOF", UpstreamUnavailable, 404),
@@ -49,12 +51,18 @@ NO_LOGIN = "fatal: could not read Username for 'https://a.example': terminal pro
         (f"{FETCH}dial tcp 127.0.0.1:443: connect: connection refused", Unreachable, 404),
         (f"go: a.example/b@v1.0.0: invalid version: {GIT}ssh: Connection refused", Unreachable, 503),
         (f"{GO_GET}parse https://a.example/b?go-get=1: no go-import meta tags ()", UpstreamNotFound, 404),
-        (f"{LISTING}{NO_LOGIN}", UpstreamRefused, 403),
-        (f"{LISTING}remote: HTTP Basic: Access denied", UpstreamRefused, 403),
+        (f"{LISTING}{NO_LOGIN}", LoginRejected, 403),
+        (f"{LISTING}remote: HTTP Basic: Access denied", LoginRejected, 403),
+        (f"{LISTING}git@a.example: Permission denied (publickey).", LoginRejected, 403),
+        (f"{LISTING}Host key verification failed.", LoginRejected, 403),
+        (f"{LISTING}ERROR: The 'b' organization has enabled or enforced SAML SSO.", LoginRejected, 403),
+        (f"{LISTING}fatal: unable to access: The requested URL returned error: 403", AccessDenied, 403),
+        (f"{LISTING}ssh: connect to host a.example port 22: Permission denied", UpstreamRefused, 403),
+        (f"{LISTING}fatal: remote error: access denied or repository not exported: /b", UpstreamRefused, 403),
         (f"{LISTING}fatal: repository 'https://a.example/b/' not found", UpstreamNotFound, 404),
         (f"{LISTING}fatal: unable to access: The requested URL returned error: 429", UpstreamUnavailable, 503),
         (f"{LISTING}sh: 1: my-ssh: not found", UpstreamUnavailable, 503),
-        (f"go: a.example/b@v1.0.0: invalid version: {GIT}{NO_LOGIN}", UpstreamRefused, 404),
+        (f"go: a.example/b@v1.0.0: invalid version: {GIT}{NO_LOGIN}", LoginRejected, 404),
         (f"go: a.example/b@v1.0.0: invalid version: {GIT}fatal: no space left", UpstreamUnavailable, 404),
         ("go: a.example/b@v1.0.0: invalid version: unknown revision v1.0.0", InvalidRevision, 404),
         ("go: a.example/b@unreachable: invalid version: unknown revision unreachable", InvalidRevision, 404),
@@ -118,8 +126,18 @@ async def test_a_refusal_behind_a_cached_answer_is_logged_and_counted(world, end
     async with world.node() as node:
         for kind in ("mod", "zip"):
             assert (await node.file(WIDGET, kind)).is_success
-        world.upstream.fault(endpoint, faults.status(401))
+        world.upstream.fault(endpoint, faults.status(403))
         with capture_logs() as logs:
             assert WIDGET.version in (await node.get(f"/{WIDGET.path}/{endpoint}")).text
         assert 'failed_requests_total{reason="refused"} 1' in (await node.get("/-/metrics")).text
-    assert any("401" in entry["reason"] for entry in logs if entry["event"] == "failed to serve a request")
+    assert any("403" in entry["reason"] for entry in logs if entry["event"] == "failed to serve a request")
+
+
+@pytest.mark.parametrize(("path", "is_skippable"), [("git.corp.example", True), ("git.corp.example/lib", False)])
+async def test_probe_for_an_internal_host_does_not_end_the_search(path: str, is_skippable: bool) -> None:
+    async def resolve(_host: str) -> list[str]:
+        return ["127.0.0.1"]
+
+    with pytest.raises(UpstreamRefused) as refused:
+        await InternalHostGuard(environ={}, resolve=resolve).check(path)
+    assert refused.value.is_skippable == is_skippable
