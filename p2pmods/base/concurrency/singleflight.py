@@ -47,11 +47,12 @@ async def gather(calls: Mapping[K, Callable[[], Awaitable[V]]]) -> dict[K, V]:
 class SharedWork(Generic[T]):
     """A future that many tasks can wait for. Each `await wait()` returns the value or raises the error."""
 
-    __slots__ = ("_done", "_error", "_value", "waiters")
+    __slots__ = ("_done", "_error", "_value", "client_env", "waiters")
 
     def __init__(self, waiters: Waiters | None = None) -> None:
         """Pass `waiters` if the task that does the work is already running and has its own."""
         self.waiters = waiters or Waiters()
+        self.client_env = current_context().client_env  # of the client that has started the work
         self._done = trio.Event()
         self._value: T | None = None
         self._error: BaseException | None = None
@@ -68,10 +69,13 @@ class SharedWork(Generic[T]):
         self._error = error
         self._done.set()
 
-    async def wait(self) -> T:
+    async def wait_done(self) -> None:
         if not self.is_done:
             with self.waiters.waiting():
                 await self._done.wait()
+
+    async def wait(self) -> T:
+        await self.wait_done()
         if self._error is not None:
             # Reset the traceback, which would grow without bound as many tasks raise the same exception object.
             raise self._error.with_traceback(None)
@@ -89,8 +93,22 @@ class _SingleflightBase(Generic[T]):
     def __len__(self) -> int:
         return len(self._in_flight)
 
-    def _start(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> SharedWork[T]:
+    def _find(self, key: Hashable) -> SharedWork[T] | None:
         work = self._in_flight.get(key)
+        return None if work is None or work.waiters.is_abandoned else work
+
+    async def _get(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
+        """Start or join the work. If it has failed with another client's credentials, repeat it with the caller's."""
+        client_env = current_context().client_env
+        work = self._start(key, call)
+        if work.client_env is not client_env:
+            await work.wait_done()
+            if work.waiters.has_personal_failure:
+                work = self._start((key, id(client_env)), call)
+        return await work.wait()
+
+    def _start(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> SharedWork[T]:
+        work = self._find(key)
         if work is None:
             work = self._in_flight[key] = SharedWork()
             self._nursery.start_soon(self._run, key, call, work)
@@ -107,7 +125,8 @@ class _SingleflightBase(Generic[T]):
         finally:
             if not work.is_done:
                 work.fail(boundary.internal_error or trio.RunFinishedError("the node is shutting down"))
-            del self._in_flight[key]
+            if self._in_flight.get(key) is work:  # Abandoned work may have been replaced.
+                del self._in_flight[key]
 
 
 class Singleflight(_SingleflightBase[T]):
@@ -124,11 +143,11 @@ class Singleflight(_SingleflightBase[T]):
 
     def running(self, key: Hashable) -> SharedWork[T] | None:
         """Return the work in progress for `key`, or None."""
-        return self._in_flight.get((key, current_context().sharing_key()))
+        return self._find((key, current_context().sharing_key()))
 
     async def get(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
         """Start or join the work for `key` and wait for its value."""
-        return await self.start(key, call).wait()
+        return await self._get((key, current_context().sharing_key()), call)
 
 
 class ModuleSingleflight(_SingleflightBase[T]):
@@ -139,11 +158,11 @@ class ModuleSingleflight(_SingleflightBase[T]):
 
     def is_running(self, path: str, key: Hashable) -> bool:
         """Return whether `get` would join work that is already in progress."""
-        return bool(self._in_flight) and (key, current_context().sharing_key(path)) in self._in_flight
+        return bool(self._in_flight) and self._find((key, current_context().sharing_key(path))) is not None
 
     async def get(self, path: str, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
         """Start or join the work for `key`, which downloads from module `path`, and wait for its value."""
-        return await self._start((key, current_context().sharing_key(path)), call).wait()
+        return await self._get((key, current_context().sharing_key(path)), call)
 
 
 def _describe_key(key: object) -> str:

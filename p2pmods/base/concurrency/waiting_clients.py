@@ -13,6 +13,10 @@ once the last one has disconnected, the original deadline applies.
 
 Work can also be *needed* before a client waits for it, or by a client on another machine (`needed_while`). It then
 keeps its deadlines, but does not give way to other downloads.
+
+Alone, `go` recovers from a dead connection when the user interrupts it and tries again. So a client's patience covers
+only a silence that began while its command was running. Work that is silent without such a client has *stalled*
+(`watch_for_stall`). It then starts again for the newer clients, or is abandoned if there are none.
 """
 
 from __future__ import annotations
@@ -20,6 +24,7 @@ from __future__ import annotations
 import math
 import weakref
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
 import trio
@@ -27,16 +32,50 @@ import trio
 from p2pmods.base.concurrency.request_context import RequestContext, current_context, set_context, using_context
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from p2pmods.base.concurrency.request_context import ClientEnv
+
+
+@dataclass(slots=True, eq=False)
+class _Client:
+    """One request that a client is waiting for."""
+
+    started_at: float  # the trio time of its command's first request
+    joined: set[Waiters] = field(default_factory=set)  # all work that it has waited for
+
+
+class StallWatch:
+    """The state of a block under `watch_for_stall`."""
+
+    def __init__(self, timeout: float) -> None:
+        self.scope = trio.CancelScope()
+        self._timeout = timeout
+        self._silent_since = trio.current_time()
+        self._is_armed = False
+
+    def record_progress(self) -> None:
+        """Record that data has arrived."""
+        self._silent_since = trio.current_time()
+        if self._is_armed:
+            self._is_armed = False
+            self.scope.deadline = math.inf
+
+    def review(self, waiters: Waiters) -> None:
+        """Set the deadline after a client has joined the work or has disconnected."""
+        self._is_armed = not waiters.has_client_since(self._silent_since)
+        self.scope.deadline = self._silent_since + self._timeout if self._is_armed else math.inf
 
 
 class Waiters:
     """Counts the clients that wait for one piece of work, directly or through other work that waits for it."""
 
     def __init__(self) -> None:
-        self._clients = 0
+        self.is_abandoned = False  # see `abandon_unless_needed`
+        self.has_personal_failure = False  # see `record_personal_failure`
+        self._clients: list[_Client] = []
+        self._watches: list[StallWatch] = []
+        self._dependents: list[Waiters] = []  # the work that is waiting for this work
         self._deadlines: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
         self._dependencies: list[Waiters] = []  # the work that this work is waiting for
         self._reasons: list[Callable[[], bool]] = []  # each reports whether someone needs this work
@@ -44,11 +83,17 @@ class Waiters:
 
     @property
     def has_clients(self) -> bool:
-        return self._clients > 0
+        return bool(self._clients)
+
+    def has_client_since(self, time: float) -> bool:
+        """Return whether the command of a waiting client was already running at the trio time `time`."""
+        return any(client.started_at <= time for client in self._clients)
 
     def is_needed(self) -> bool:
         """Return whether a command depends on this work, even if it is not a waiting client."""
-        return self.has_clients or any(reason() for reason in self._reasons)
+        if self.has_clients or any(reason() for reason in self._reasons):
+            return True
+        return any(dependent.is_needed() for dependent in self._dependents)
 
     def attach_current_task(self) -> None:
         """Assign the calling task, and the tasks that it starts, to this work."""
@@ -62,25 +107,40 @@ class Waiters:
             yield
             return
         caller._dependencies.append(self)
-        self._reasons.append(caller.is_needed)
-        self._add_clients(+caller._clients)
+        self._dependents.append(caller)
+        self._update_clients(joining=caller._clients)
         try:
             yield
         finally:
             caller._dependencies.remove(self)
-            self._reasons.remove(caller.is_needed)
-            self._add_clients(-caller._clients)
+            self._dependents.remove(caller)
+            self._update_clients(leaving=caller._clients)
 
-    def _add_clients(self, delta: int) -> None:
+    def _update_clients(self, *, joining: Sequence[_Client] = (), leaving: Sequence[_Client] = ()) -> None:
         had_clients = self.has_clients
-        self._clients += delta
+        for client in joining:
+            self._clients.append(client)
+            client.joined.add(self)
+        for client in leaving:
+            self._clients.remove(client)
+        if joining:
+            self._review_watches()
         if self.has_clients != had_clients:
             for scope, deadline in self._deadlines.items():
                 scope.deadline = math.inf if self.has_clients else deadline
             for sleeper in self._sleepers:
                 sleeper.cancel()
         for dependency in self._dependencies:
-            dependency._add_clients(delta)
+            dependency._update_clients(joining=joining, leaving=leaving)
+
+    def _review_watches(self) -> None:
+        for watch in self._watches:
+            watch.review(self)
+
+    def _with_dependents(self) -> Iterator[Waiters]:
+        yield self
+        for dependent in self._dependents:
+            yield from dependent._with_dependents()
 
 
 @contextmanager
@@ -113,13 +173,19 @@ def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
     Background work that uses this must set a deadline of its own.
     """
     context = context or current_context()._replace(started_at=math.inf)
-    client = Waiters()
-    client._add_clients(+1)
+    client = _Client(min(context.started_at, trio.current_time()))
+    waiters = Waiters()
+    waiters._update_clients(joining=[client])
+    is_answered = False
     try:
-        with using_context(context._replace(waiters=client)):
+        with using_context(context._replace(waiters=waiters)):
             yield
+        is_answered = True
     finally:
-        client._add_clients(-1)
+        waiters._update_clients(leaving=[client])
+        if not is_answered:  # Otherwise, the work that it leaves behind is meant to continue.
+            for work in client.joined:
+                work._review_watches()
 
 
 def current_waiters() -> Waiters | None:
@@ -185,3 +251,36 @@ def timeout_unless_client_waits(seconds: float) -> Iterator[trio.CancelScope]:
             yield scope
         finally:
             del waiters._deadlines[scope]
+
+
+@contextmanager
+def watch_for_stall(timeout: float) -> Iterator[StallWatch]:
+    """Cancel the block if it has stalled: it is silent for `timeout` seconds, and no client has waited that long.
+
+    Only a client that joins or disconnects during the silence has that effect, so background work keeps its usual
+    deadlines. The caller should then call `abandon_unless_needed`.
+    """
+    waiters = current_waiters() or Waiters()
+    watch = StallWatch(timeout)
+    waiters._watches.append(watch)
+    try:
+        with watch.scope:
+            yield watch
+    finally:
+        waiters._watches.remove(watch)
+
+
+def abandon_unless_needed() -> bool:
+    """Return whether the calling task should give up its stalled work. If so, no later request joins that work."""
+    waiters = current_waiters() or Waiters()
+    if waiters.is_needed():
+        return False
+    for work in waiters._with_dependents():
+        work.is_abandoned = True
+    return True
+
+
+def record_personal_failure() -> None:
+    """Record that the calling task's work has met a failure that another command's credentials may avoid."""
+    for work in (current_waiters() or Waiters())._with_dependents():
+        work.has_personal_failure = True

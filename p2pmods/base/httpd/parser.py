@@ -43,7 +43,7 @@ class ServerLimits:
     idle_timeout: float = 120.0  # between two requests; `go` keeps two idle connections per host
     stall_timeout: float = 60.0  # while the client accepts no bytes of a response
     # A handler that has run for this long is canceled if its client has disconnected.
-    disconnect_check_delay: float = 5.0
+    disconnect_check_delay: float = 1.0
     linger_timeout: float = 2.0  # how long a refused client may keep sending before the connection is closed
     shutdown_timeout: float = 300.0  # the longest that a stopping server waits for responses in progress
     shutdown_stall_timeout: float = 20.0  # the longest that a stopping server waits while no response makes progress

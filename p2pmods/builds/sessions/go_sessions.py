@@ -384,7 +384,11 @@ class GoSessions:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run_session else {**credentials, **command.environment}
                 session.client_env = ClientEnvironment(
-                    environ, self._privacy.private_for_client(session.private), is_one_command=True
+                    environ,
+                    self._privacy.private_for_client(session.private),
+                    is_one_command=True,
+                    program=program,
+                    is_listed=partial(_is_listed, ref(session), version=None),
                 )
         return session, command, program, parent_editor(process)
 
@@ -550,4 +554,4 @@ def _is_listed(reference: ref[Session], path: str, version: str | None) -> bool:
         return False
     if version is not None:
         return (path, f"{version}/go.mod") in session.pins.hashes
-    return any(listed == path for listed, _ in session.pins.hashes)
+    return session.pins.has_path(path)

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 GO_TIMEOUT: Final = 20.0
 MAX_OUTPUT: Final = 1 << 20
 _LAST_VERSION: Final = re.compile(r"^(.*[^0-9.])[0-9]+(?:\.[0-9]+)+")
+# Variables that one `go` process sets for the next (cmd/go/internal/toolchain and golang.org/x/telemetry).
+_INTERNAL_PREFIXES: Final = ("GOTOOLCHAIN_INTERNAL_", "GO_TELEMETRY_CHILD")
 
 # Where version managers and golang.org/dl install Go. Each entry has the variable that sets the root directory, the
 # default root under the home directory, and a glob for the GOROOTs in it.
@@ -168,6 +170,20 @@ def go_in_goroot(goroot: str) -> Path | None:
     """Return the `go` command in `goroot`, or None if there is none."""
     program = Path(goroot or "/nowhere", "bin", f"go{EXE}")
     return program if program.is_file() else None
+
+
+def inherited_environment(environ: Mapping[str, str], program: Path | None) -> dict[str, str]:
+    """Return the environment for a `go` process that does some of the work of a command that has `environ`.
+
+    After a toolchain switch, the system still shows the variables that the new `go` has removed, and any other
+    release refuses to start with them. GOROOT selects the release of `program`, the command's executable, because
+    only that one is sure to accept its settings. The other variables that `go` sets for itself repeat `go env`, or
+    turn off Git's prompts.
+    """
+    inherited = {name: value for name, value in environ.items() if not name.startswith(_INTERNAL_PREFIXES)}
+    if program is not None and (program.parent.parent / "go.env").is_file():
+        inherited["GOROOT"] = str(program.parent.parent)
+    return inherited
 
 
 def go_env_reader(names: Sequence[str], environ: Mapping[str, str]) -> Callable[[], dict[str, str] | None]:

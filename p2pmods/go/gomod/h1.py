@@ -82,6 +82,10 @@ class GoSum:
             return None
         return self.mod_h1(key.module) if key.kind is FileKind.MOD else self.zip_h1(key.module)
 
+    def has_path(self, path: str) -> bool:
+        """Return whether any version of the module `path` is listed."""
+        return any(listed == path for listed, _ in self.hashes)
+
     def request_h1(self, key: FileKey) -> str | None:
         """Return the hash by which to request `key` from a peer.
 

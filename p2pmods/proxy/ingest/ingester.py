@@ -53,7 +53,7 @@ from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch
-from p2pmods.proxy.ingest.fetch_result import FetchResult
+from p2pmods.proxy.ingest.fetch_result import FetchResult, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.proxy.ingest.write_behind import result_from
 from p2pmods.store.files.temp import TempFile
@@ -266,6 +266,11 @@ class Ingester:
                     f"or remove the cached copy with `{suggest(f'rm {key.module}')}`"
                 )
                 raise Refused(source.id, refusal, advice=advice)
+        if source.is_unconfirmed and not verified.proven and not isinstance(content, Path):
+            # `go` alone would use it too, but it must not be signed, or outlast a tag that has moved.
+            if key.kind is FileKind.INFO:
+                return synthesized_info(key)
+            return await self.ingest_pinned(key, content, source)
         return await self._commit(verified, content)
 
     async def _commit(self, verified: VerifiedFile, content: Content) -> FetchResult:

@@ -1,7 +1,7 @@
 """The files that this node uploads to peers: those verified by the checksum database, even if not yet committed.
 
 An `.info` is sent only for a version that has a proof, and is reduced to its Version and Time. A teammate that knows
-a file's hash can also get an unverified file.
+a file's hash can also get an unverified file, unless it may have needed this user's Git login.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.store.trust.evidence import VCS_WITH_LOGIN, SourceKind
 
 if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
@@ -86,12 +87,23 @@ class SharedFiles:
         """
         if not self._policy.may_ask(key.module.path):
             return None
-        if not self._policy.is_public:
+        if not (self._policy.is_public or self._is_personal(key.module)):
             result = await self._fetcher.local_by_hash.find(key, h1)
             return None if result is None else _open_result(result)
         if not await trio.to_thread.run_sync(self._local_files.has_usable, key, h1):
             return None
         return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
+
+    def _is_personal(self, module: ModuleVersion) -> bool:
+        """Return whether the version came from Git with this user's login, and is neither public nor the team's."""
+        keys = [FileKey(module, kind) for kind in FileKind]
+        pending = list(filter(None, map(self._fetcher.get_uncommitted, keys)))
+        stored = [file for key in keys for file in self._store.indexed_copies(key)]
+        if self._policy.is_team_module(module.path) or any(file.proven for file in stored):
+            return False
+        # An uncommitted file does not show whose login was used.
+        may_be_personal = any(file.source is SourceKind.VCS for file in pending)
+        return may_be_personal or any(file.source.id == VCS_WITH_LOGIN for file in stored)
 
     def _open_offered(self, key: FileKey, h1: str) -> OpenFile | None:
         files: list[StoredFile | FetchResult | None] = [
@@ -109,7 +121,9 @@ class SharedFiles:
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
         """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
-        return self._policy.may_ask(key.module.path) and self._local_files.has_usable(key, h1)
+        if not self._policy.may_ask(key.module.path):
+            return False
+        return self._local_files.has_usable(key, h1) and not self._is_personal(key.module)
 
     async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again any files of `module` that changed on disk, and return whether there were any.

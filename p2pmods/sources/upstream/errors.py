@@ -86,6 +86,10 @@ class UpstreamUnavailable(UpstreamFailed, Unavailable):
     """The upstream is temporarily unavailable, or its response was invalid."""
 
 
+class Abandoned(UpstreamUnavailable):
+    """The request had stalled, and no client needs it any longer."""
+
+
 class Unreachable(UpstreamUnavailable):
     """The upstream could not be reached: DNS or the connection failed, it timed out, or a captive portal answered."""
 

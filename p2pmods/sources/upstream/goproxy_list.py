@@ -22,11 +22,13 @@ import structlog
 import trio
 
 from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_fail_fast, is_for_guest
+from p2pmods.base.concurrency.waiting_clients import record_personal_failure
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
 from p2pmods.sources.upstream.blocked_versions import Availability, PolicyClient
 from p2pmods.sources.upstream.errors import (
+    Abandoned,
     MalwareRefusal,
     StepFailures,
     Unreachable,
@@ -211,8 +213,7 @@ class Upstream:
                     _VCS, "not used on behalf of peers, because it may send this user's credentials"
                 )
             sink.restart()
-            await vcs.fetch_file(key, sink)
-            return await _run_accept(accept, self._source(None))
+            return await _run_accept(accept, await vcs.fetch_file(key, sink))
 
         self._finished_at[key] = math.inf
         try:
@@ -412,7 +413,8 @@ class Upstream:
                 if isinstance(error, Unresponsive) and is_fail_fast():
                     raise skipped or error from None  # Only a request that has waited for an entry may pass it.
                 failures.add(error, direct=step.kind == "direct" and current_context().purpose.may_use_vcs)
-                if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
+                is_final = isinstance(error, (MalwareRefusal, Abandoned))
+                if is_final or not (step.fall_through_any or isinstance(error, NotFound)):
                     break
         if skipped is None or isinstance(failures.error(), MalwareRefusal):
             raise failures.error()
@@ -434,8 +436,12 @@ class Upstream:
             raise UpstreamNotFound(_VCS, "not used for this client")
         if self._vcs is None:
             raise UpstreamUnavailable(_VCS, "the `go` command is required but was not found")
-        with self._client.uplink.in_use():
-            result = await fetch(self._vcs)
+        try:
+            with self._client.uplink.in_use():
+                result = await fetch(self._vcs)
+        except UpstreamFailed:
+            record_personal_failure()
+            raise
         return result, self._source(None)
 
     def _has_fallback(self, step: ProxyStep) -> bool:

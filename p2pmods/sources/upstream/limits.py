@@ -58,6 +58,8 @@ class UpstreamLimits:
     # connection, and the timeout doubles. It applies only if that loses little (`Transfer.is_cheap_to_resume`).
     # Without it, every client that needs the file would hang.
     stall_timeout: float = 60.0
+    # The silence after which a request ends if its command was interrupted; see `watch_for_stall`.
+    abandon_timeout: float = 1.0
     # How long after a lost connection the rest of a body is still retried. The `go` command's connections survive an
     # outage of this length, given the keepalive settings of net/http (after 30 s, then 9 times every 15 s).
     resume_timeout: float = 165.0

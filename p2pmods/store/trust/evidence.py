@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.common import SourceReport
     from p2pmods.base.reports.modules import EvidenceReport
 
+# The `Source.id` of a module that no pattern marks as private, but that a command's own Git login has downloaded.
+VCS_WITH_LOGIN: Final = "version control with your login"
+
 
 class SourceKind(StrEnum):
     """The kind of place that a file came from. The values are also those of the `P2pmods-Source` header."""
@@ -55,7 +58,8 @@ class Source:
 
     `id` names the upstream (without credentials), peer, directory or publisher. `at` is a Unix time in seconds.
     `delta` is set for a zip of which only the changes were downloaded. `is_for_guest` is set on the way into the
-    store; see `FileRows.guest_files`.
+    store; see `FileRows.guest_files`. So is `is_unconfirmed`, for a file from a clone whose host could not be asked
+    whether the tag has moved.
     """
 
     kind: SourceKind
@@ -63,6 +67,7 @@ class Source:
     at: float
     delta: Delta | None = None
     is_for_guest: bool = field(default=False, compare=False)
+    is_unconfirmed: bool = field(default=False, compare=False)
 
     def __post_init__(self) -> None:
         if self.kind is SourceKind.BUCKET:

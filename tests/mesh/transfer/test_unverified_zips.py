@@ -28,6 +28,7 @@ from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.sources.upstream import file_url
 from p2pmods.sources.upstream.file_url import file_path
 from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.store.trust import evidence
 from p2pmods.testing.modzips import make_module_zip
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import fetch_all
@@ -252,11 +253,12 @@ def version_control(context: SourceContext) -> Halfway:
     halfway = Halfway()
 
     class Repository:
-        async def fetch_file(self, _key: FileKey, sink: Any) -> None:
+        async def fetch_file(self, _key: FileKey, sink: Any) -> evidence.Source:
             async def write(data: bytes) -> None:
                 sink.write(data)
 
             await halfway.send(context.data, write)
+            return evidence.Source(evidence.SourceKind.VCS, "version control", 0)
 
         def statistics(self) -> None:
             return None

@@ -87,11 +87,12 @@ async def test_only_new_content_raises_the_alarm(world: World, laptop: Laptop, s
         assert await alarms(node) == [f"signed:{V1}"]
 
 
-async def test_the_check_downloads_nothing_that_the_users_clone_has(world: World, laptop: Laptop) -> None:
+async def test_the_check_downloads_nothing_that_the_commands_clone_has(world: World, laptop: Laptop) -> None:
     async with world.node(private=LIB) as node:
         await laptop.download(node, "first")
         laptop.move_tag("api/file")
-        await go(laptop.host.machine("second"), "list", "-m", f"{LIB}@main")
+        second = laptop.host.machine("second", GOPROXY=str(node.http.base_url), GONOPROXY="none")
+        await go(second, "list", "-m", f"{LIB}@main")
         laptop.host.take_sent()
         await laptop.download(node, "second")
         assert await alarms(node) == [f"signed:{V1}"]

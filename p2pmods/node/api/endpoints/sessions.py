@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         SessionReport,
     )
     from p2pmods.builds.sessions.session import Session
+    from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.node.api.endpoints.services import NodeServices
 
@@ -44,7 +45,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
     needs = (
         await trio.to_thread.run_sync(project_files, pins, await body.modules("build", default=[])) if pins else []
     )
-    client_env = _parse_client_env(body, private_paths)
+    client_env = _parse_client_env(body, private_paths, pins)
     if client_env is not None:
         private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
     if pins is not None and isinstance(body.get("project"), str):
@@ -134,10 +135,13 @@ async def _report(
     return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
 
 
-def _parse_client_env(body: Body, private_paths: PathMatcher) -> ClientEnvironment | None:
+def _parse_client_env(body: Body, private_paths: PathMatcher, pins: GoSum | None) -> ClientEnvironment | None:
     if body.get("environ") is None:
         return None  # Older commands never send one.
     with rejecting_value_errors():
         return ClientEnvironment(
-            parse_environ(body["environ"]), private_paths, is_one_command=not body.flag("launcher")
+            parse_environ(body["environ"]),
+            private_paths,
+            is_one_command=not body.flag("launcher"),
+            is_listed=lambda path: pins is not None and pins.has_path(path),
         )

@@ -2,6 +2,7 @@
 
 Start with `client.py`, which follows a request through retries and redirects. The other modules support it:
 
+- `request.py` has the state of one request.
 - `url.py`, `pool.py` and `http1.py` parse URLs, pool connections and speak HTTP/1.1.
 - `response_classification.py`, `transfer.py` and `retries.py` classify responses, receive and resume bodies, and
   schedule retries.

@@ -5,7 +5,8 @@ A request passes through these layers of `ProxyClient`, from the outside in:
 1. `_request` waits for a concurrency slot, and a background zip also for the uplink. It checks the host's circuit
    breaker, finds the credentials, and records the result.
 2. `_retry` repeats it with backoff after temporary failures. A zip resumes where it stopped.
-3. `_attempt` reconnects if a body stalls, and repeats the request once with new credentials after a 4xx response.
+3. `_attempt` reconnects if the request stalls, and `_authenticate` repeats it with other credentials after a 4xx
+   response.
 4. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
 
 Most timeouts are suspended while a client is waiting (see `base/concurrency/waiting_clients.py`). That does not apply
@@ -18,20 +19,27 @@ import math
 import os
 import random
 import time
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from dataclasses import dataclass, replace
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context, is_fail_fast, is_for_guest
-from p2pmods.base.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
+from p2pmods.base.concurrency.request_context import is_fail_fast, is_for_guest
+from p2pmods.base.concurrency.waiting_clients import (
+    abandon_unless_needed,
+    has_waiting_client,
+    record_personal_failure,
+    timeout_unless_client_waits,
+    watch_for_stall,
+)
 from p2pmods.base.errors import printable
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.server_url import parse_url
 from p2pmods.sources.upstream.errors import (
+    Abandoned,
     CaptivePortal,
     Unreachable,
     Unresponsive,
@@ -47,12 +55,14 @@ from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
     carries_credentials,
     credentials_refusal,
 )
-from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers
+from p2pmods.sources.upstream.proxy.client_env import current_client_env
+from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers, find_credentials, url_prefix_for
 from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.sources.upstream.proxy.hosts import HostStatistics, UpstreamHost
 from p2pmods.sources.upstream.proxy.link import DEFAULT_ROUND_TRIP
-from p2pmods.sources.upstream.proxy.pool import ConnectionPool, proxy_authorization
+from p2pmods.sources.upstream.proxy.pool import ConnectionPool
 from p2pmods.sources.upstream.proxy.ranges import RemoteZip
+from p2pmods.sources.upstream.proxy.request import GaveWay, UpstreamRequest
 from p2pmods.sources.upstream.proxy.response_classification import (
     MAX_ERROR_BODY,
     REDIRECTS,
@@ -69,7 +79,7 @@ from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, re
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
@@ -88,96 +98,8 @@ T = TypeVar("T")
 log = structlog.get_logger()
 
 
-@dataclass(slots=True, eq=False)
-class UpstreamRequest:
-    """The state of one request for one file from one upstream, across all attempts."""
-
-    path: str
-    url: RequestUrl
-    kind: ResourceKind
-    transfer: Transfer
-    host: UpstreamHost
-    deadline: float
-    goauth: GoAuth
-    anonymous: bool = False
-    has_fallback: bool = False
-    is_public: bool = False  # whether it is a zip that the upstream serves without credentials
-    servers: Sequence[str] | None = None  # see `TransferListener.on_servers`
-    # Whether the URL had a query, which may be secret and which the server may quote in an error.
-    is_signed: bool = False
-    redirect_target: str | None = None  # the path and query of the last redirect in this attempt
-    head: ResponseHead | None = None  # the response to this attempt, once it has arrived
-    may_renew_credentials: bool = False  # whether GOAUTH may still be asked for new credentials
-    is_logged: bool = False  # whether the current wait has been logged
-    resume_deadline: float = -math.inf  # see `UpstreamLimits.resume_timeout`
-    stalls: int = 0  # see `UpstreamLimits.stall_timeout`
-    is_ranged: bool = False  # whether this attempt asks for a part of a zip, which a plain request can replace
-    priority: ZipPriority | None = None  # set for the download of a zip
-    has_data: bool = False  # whether any of the body has arrived in this attempt
-
-    @property
-    def is_chosen_by_others(self) -> bool:
-        """Whether the request is for a peer or a guest."""
-        return self.anonymous or is_for_guest()
-
-    @property
-    def slots(self) -> AbstractAsyncContextManager[object]:
-        """The host's limit on concurrent requests of this kind."""
-        if self.priority is not None:
-            return self.host.guest_zip_slots if is_for_guest() else self.host.zip_slots
-        if isinstance(self.transfer, RangeProbe):
-            return self.host.probe_slots
-        if self.anonymous:
-            return self.host.peer_slots
-        return self.host.guest_slots if is_for_guest() else self.host.request_slots
-
-    def check_priority(self) -> None:
-        """Raise _GaveWay if this request would delay a command, which may have begun during the wait for a slot."""
-        if self.priority is not None and self.priority.must_wait:
-            raise _GaveWay
-
-    def charge_guests(self, *, requests: int = 0, size: int = 0) -> None:
-        """Count a download for guests against their budget. Raises UpstreamUnavailable once that is spent."""
-        if (budget := current_context().guests) is not None:
-            budget.requests += requests
-            budget.bytes += size
-            if budget.is_spent:
-                raise UpstreamUnavailable(self.url.name, "the download limit for guests is reached")
-
-    def is_throttled(self, error: UpstreamFailed) -> bool:
-        """Return whether the host may have throttled the request: it sent 429 or 503, or no response at all."""
-        return self.head is None or error.attempts[-1].status in THROTTLING_STATUSES
-
-    def is_host_failure(self, error: UpstreamFailed) -> bool:
-        """Return whether the host itself failed (no connection, or a status such as 503), not just one body."""
-        return isinstance(error, Unreachable) or error.attempts[-1].status not in (None, 206, 416)
-
-    def encode(self, url: RequestUrl, via: str | None) -> bytes:
-        """Return the bytes of the HTTP request for `url`, which may be the target of a redirect.
-
-        `via` is the URL of the web proxy that receives the request, if any.
-        """
-        host = url.host_header.encode("ascii")
-        target = url.target.encode("ascii")
-        lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
-        range_headers = self.transfer.request_headers()
-        self.is_ranged = bool(range_headers) and not isinstance(self.transfer, RangeProbe)
-        lines += [b"%b: %b\r\n" % header for header in range_headers]
-        lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in url.credentials]
-        if all(name.lower() != "user-agent" for name, _ in url.credentials):
-            lines.append(b"User-Agent: p2pmods\r\n")
-        if via is not None:
-            target = b"http://%b%b" % (host, target)
-            lines.append(proxy_authorization(via))
-        return b"%b %b HTTP/1.1\r\n%b\r\n" % (self.transfer.method, target, b"".join(lines))
-
-
 class _Stalled(Exception):
     """A body that a client is waiting for has stopped arriving, so another connection should be tried."""
-
-
-class _GaveWay(Exception):
-    """A background download has left the uplink to a command, and will resume or restart on another connection."""
 
 
 class ProxyClient:
@@ -297,8 +219,8 @@ class ProxyClient:
         has_fallback: bool,
         client_env: ClientEnvironment | None,
     ) -> None:
-        goauth = self._goauth if client_env is None else client_env.goauth
         url = parse_request_url(base, path, {})
+        goauth = self._goauth_for(url, client_env)
         host = self._host(url.authority)
         if (anonymous or is_for_guest()) and not self.is_anonymous(base):
             raise credentials_refusal(url)
@@ -312,7 +234,7 @@ class ProxyClient:
             while True:  # A zip occupies no slot while it gives way.
                 if request.priority is not None:
                     await request.priority.wait()
-                with suppress(_GaveWay):
+                with suppress(GaveWay):
                     async with request.slots:
                         request.check_priority()
                         started = await self._begin(request, base)
@@ -338,15 +260,16 @@ class ProxyClient:
             request.url = parse_request_url(base, request.path, credentials)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
-        request.may_renew_credentials = (
-            not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
-        )
+        request.uses_goauth = not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
+        request.may_renew_credentials = request.uses_goauth
         return started
 
     @contextmanager
     def _recording(self, request: UpstreamRequest, started: float) -> Iterator[None]:
         try:
             yield
+        except Abandoned:  # It says nothing about the host.
+            raise
         except UpstreamFailed as error:
             self._record_result(request, error, started)
             raise
@@ -385,7 +308,7 @@ class ProxyClient:
     async def sends_credentials(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
         """Return whether requests to the proxy at `base` carry credentials for it. Raises UpstreamFailed."""
         url = parse_request_url(base, "", {})
-        credentials = await self._credentials(url, self._goauth if client_env is None else client_env.goauth)
+        credentials = await self._credentials(url, self._goauth_for(url, client_env))
         return carries_credentials(base, credentials)
 
     async def is_internal(self, base: str) -> bool:
@@ -469,6 +392,15 @@ class ProxyClient:
             self._hosts[authority] = UpstreamHost(authority, self.limits)
         return self._hosts[authority]
 
+    def _goauth_for(self, url: RequestUrl, client_env: ClientEnvironment | None) -> GoAuth:
+        """Return the credentials of `client_env`, of the command if the node's were rejected, or else the node's."""
+        if client_env is not None:
+            return client_env.goauth
+        command = current_client_env()
+        if command is not None and url.authority in command.hosts_needing_login:
+            return command.goauth
+        return self._goauth
+
     async def _credentials(self, url: RequestUrl, goauth: GoAuth) -> Mapping[str, Headers]:
         """Return the credentials for the user's own requests to `url`, keyed by URL prefix.
 
@@ -526,7 +458,7 @@ class ProxyClient:
                     raise retryable.error from retryable
                 request.transfer.give_up_ranges(retryable.error)
             except UpstreamFailed as error:
-                if is_last or not request.is_ranged:
+                if is_last or not request.is_ranged or isinstance(error, Abandoned):
                     raise
                 request.transfer.give_up_ranges(error)
             retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
@@ -580,20 +512,59 @@ class ProxyClient:
 
     async def _attempt(self, request: UpstreamRequest) -> None:
         while True:
-            with self._connection_errors(request):
+            with self._connection_errors(request), self._until_stalled(request):
                 shortcut, request.transfer.shortcut = request.transfer.shortcut, None
                 if shortcut is not None:
                     with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
                         return await self._exchange(request, shortcut)
-                try:
-                    return await self._exchange(request)
-                except UpstreamFailed:
-                    if not await self._renew_credentials(request):
-                        raise
+                return await self._authenticate(request)
+
+    @contextmanager
+    def _until_stalled(self, request: UpstreamRequest) -> Iterator[None]:
+        """End the block if it is silent and has lost its clients. Raises Abandoned unless others need it."""
+        with watch_for_stall(self.limits.abandon_timeout) as watch:
+            request.on_progress = watch.record_progress
+            yield
+        if watch.scope.cancelled_caught:
+            self._pool.close_idle(request.url.authority)  # They have probably died with this connection.
+            if abandon_unless_needed():
+                raise Abandoned(request.url.name, "the download had stalled, and its command has ended")
+
+    async def _authenticate(self, request: UpstreamRequest) -> None:
+        """Send the request until the upstream accepts its credentials, or there are no others."""
+        is_repeated = False
+        while True:
+            try:
                 try:
                     return await self._exchange(request)
                 finally:
-                    await request.goauth.confirm(request.url.full_url, request.head.status if request.head else 0)
+                    if is_repeated:
+                        await request.goauth.confirm(request.url.full_url, request.status)
+            except UpstreamFailed:
+                is_repeated = await self._renew_credentials(request) or await self._use_command_credentials(request)
+                if not is_repeated:
+                    if request.status == 401:
+                        record_personal_failure()
+                    raise
+
+    async def _use_command_credentials(self, request: UpstreamRequest) -> bool:
+        """After a 401, switch to the GOAUTH and netrc of the command. Return whether they have other credentials.
+
+        The user may have renewed a token in that shell since the node started.
+        """
+        client_env = current_client_env()
+        if request.status != 401 or not request.uses_goauth or client_env is None:
+            return False
+        if request.goauth is client_env.goauth:
+            return False
+        client_env.hosts_needing_login.add(request.url.authority)
+        request.goauth = client_env.goauth
+        request.may_renew_credentials = True
+        known = await self._credentials(request.url, request.goauth)
+        credentials = find_credentials(known, url_prefix_for(request.url.full_url))
+        is_untried = credentials != request.url.credentials
+        request.url = replace(request.url, credentials=credentials)
+        return is_untried or await self._renew_credentials(request)
 
     async def _renew_credentials(self, request: UpstreamRequest) -> bool:
         """After a 4xx response, ask GOAUTH once for new credentials, like cmd/go/internal/web.get.
@@ -687,11 +658,13 @@ class ProxyClient:
         data = request.encode(url, self._pool.forwarding_proxy_for(url))
         watchdog = self._watchdog(request, url)
         acquired = await self._pool.acquire(url, watchdog)
+        request.on_progress()
         sent_at = trio.current_time()
         with self._deadline(request, self.limits.response_timeout):
             connection, request.head = await self._pool.send_request(acquired, url, data, watchdog, request.host)
         now = trio.current_time()
         request.host.link.record_response(now - sent_at, now=now)
+        request.on_progress()
         request.is_logged = False
         request.host.record_date(request.head.headers, at=self._clock())
         if request.head.status not in THROTTLING_STATUSES:
@@ -718,13 +691,14 @@ class ProxyClient:
                 if request.kind is ResourceKind.ZIP and last_chunk_at is not None:
                     request.host.link.record_chunk(len(data), since=last_chunk_at, now=now)
                 last_chunk_at, request.has_data = now, True
+                request.on_progress()
                 request.host.received += len(data)
                 request.charge_guests(size=len(data))
                 request.transfer.receive(data)
                 if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):
                     self._on_slow_body(request)
                 if priority and priority.record_chunk(len(data), request.host.link) and not connection.can_read_now:
-                    raise _GaveWay  # If it only stopped reading, megabytes could follow.
+                    raise GaveWay  # If it only stopped reading, megabytes could follow.
         finally:
             self._active_bodies -= 1
             request.host.concurrency.bodies -= 1

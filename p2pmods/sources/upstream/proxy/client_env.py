@@ -1,14 +1,18 @@
-"""The environment variables of a client command, used to download that command's private modules.
+"""The environment variables of a client command, used to download modules with its credentials.
 
 Without a node, the `go` command runs Git in the user's shell, with its SSH agent, netrc, credential helpers and
-tokens. The node does the same for the requests in that command's session, but only for module paths that the user has
-marked private. A public path may have been chosen by an attacker, so nothing from the environment is used for it.
+tokens. The node does the same for the requests in that command's session, in three cases:
+
+- The user has marked the module path as private.
+- The node stands in for `direct`, which the command's GOPROXY lacks.
+- A proxy has rejected the node's own credentials.
 
 The environment is discarded when the session has ended, and the downloads and tag checks that it started have too.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from functools import cached_property, partial
 from itertools import count
@@ -17,12 +21,15 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import trio
 
 from p2pmods.base.concurrency.request_context import current_context
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
+from p2pmods.go.gocmd.run_go import inherited_environment
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.goauth import GoAuth
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
+    from pathlib import Path
 
     from p2pmods.go.gomod.patterns import PathMatcher
 
@@ -37,16 +44,26 @@ _numbers: Final = count(1)
 class ClientEnvironment:
     """The environment of one client command. `private_paths` matches the paths that are private for it.
 
-    Instances compare by identity, because one client may have access to modules that another does not.
+    Instances compare by identity, because one client may have access to modules that another does not. `program`
+    is the command's `go` executable, if it is known, and `is_listed` returns whether its go.sum has a module path.
     """
 
     def __init__(
-        self, environ: Mapping[str, str], private_paths: PathMatcher, *, is_one_command: bool = False
+        self,
+        environ: Mapping[str, str],
+        private_paths: PathMatcher,
+        *,
+        is_one_command: bool = False,
+        program: Path | None = None,
+        is_listed: Callable[[str], bool] = lambda _path: False,
     ) -> None:
         self.is_one_command = is_one_command  # false for `p2pmods run`, which may start any number of commands
         self.created_at = time.time()
-        self.environ = environ
+        self.environ = inherited_environment(environ, program)
+        self.is_listed = is_listed
+        self.hosts_needing_login: set[str] = set()  # the proxies that have rejected the node's credentials
         self._private_paths = private_paths
+        self.is_go = program is not None
         self.number = next(_numbers)
         # Separate circuit breakers, because this client's proxies or prompts may fail or hang while others work.
         self.reachability = HostReachability()
@@ -64,7 +81,20 @@ class ClientEnvironment:
     @cached_property
     def goauth(self) -> GoAuth:
         """The client's credentials for module proxies."""
-        return GoAuth(self.environ, partial(GoSettings(self.environ).get, "GOAUTH"))
+        return GoAuth(self.environ, partial(self._settings.get, "GOAUTH"))
+
+    @cached_property
+    def runs_vcs_itself(self) -> bool:
+        """Whether this is a `go` command that goes on to `direct` if the node does not find a module."""
+        return self.is_go and "direct" in re.split(r"[\s,|]+", self._settings.get("GOPROXY"))
+
+    def needs_no_record(self, path: str) -> bool:
+        """Return whether `go` alone could use module `path` although the checksum database cannot reach its host."""
+        return self.applies_to(path) or self.is_listed(path) or self._settings.get("GOSUMDB") == "off"
+
+    @cached_property
+    def _settings(self) -> GoSettings:
+        return GoSettings(self.environ)
 
 
 def parse_environ(table: Any) -> dict[str, str]:
@@ -88,3 +118,24 @@ def parse_environ(table: Any) -> dict[str, str]:
 def client_env_for(path: str) -> ClientEnvironment | None:
     """Return the environment of the client that the calling task serves if module `path` is private, else None."""
     return cast("ClientEnvironment | None", current_context().client_env_for(path))
+
+
+def current_client_env() -> ClientEnvironment | None:
+    """Return the environment of the client that the calling task serves, unless the task is background work."""
+    context = current_context()
+    if context.client_env is None or not context.purpose.may_prompt:
+        return None
+    return cast("ClientEnvironment | None", context.client_env())
+
+
+def vcs_env_for(path: str) -> ClientEnvironment | None:
+    """Return the environment in which to run version control for module `path`, or None for the node's own.
+
+    A prefetch uses the client's login only for a module that its go.sum lists.
+    """
+    if (private := client_env_for(path)) is not None:
+        return private
+    client_env = current_client_env()
+    if client_env is None or client_env.runs_vcs_itself:
+        return None
+    return client_env if has_waiting_client() or client_env.is_listed(path) else None

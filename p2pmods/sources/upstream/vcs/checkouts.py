@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import weakref
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -15,7 +15,7 @@ from p2pmods.sources.upstream.errors import UpstreamUnavailable
 from p2pmods.store.datadir.fs import remove_tree
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 
@@ -37,6 +37,8 @@ class Checkout:
     users: int = 0
     idle_since: float = 0.0
     is_tainted: bool = False
+    is_unconfirmed: bool = False  # see `Event.UNCONFIRMED`
+    confirmed_tags: set[tuple[str, str]] = field(default_factory=set)  # see `check_clone`
     lock: trio.Lock = field(default_factory=trio.Lock)
 
     @property
@@ -62,7 +64,8 @@ class Checkouts:
     """A cache of checkouts, since the `.mod` and the zip of a version are often requested soon after its `.info`.
 
     It keeps the `max_idle` most recently used checkouts for `idle_timeout` seconds. The others get only
-    EXCESS_IDLE_TIMEOUT, in which a command that works on many modules at once requests their remaining files.
+    EXCESS_IDLE_TIMEOUT, in which a command that works on many modules at once requests their remaining files. Only
+    `expire` deletes them, so that no request has to wait for that.
     """
 
     def __init__(self, parent: Path, *, idle_timeout: float, max_idle: int) -> None:
@@ -91,8 +94,15 @@ class Checkouts:
         finally:
             checkout.lock.release()
             self._drop_user(checkout)
-            with trio.CancelScope(shield=True):
-                await self.expire()
+
+    @contextmanager
+    def keep(self, checkout: Checkout) -> Iterator[None]:
+        """Keep a checkout from expiring during the block, without locking it."""
+        checkout.users += 1
+        try:
+            yield
+        finally:
+            self._drop_user(checkout)
 
     @asynccontextmanager
     async def use_once(self, path: str) -> AsyncIterator[Checkout]:
@@ -114,6 +124,9 @@ class Checkouts:
     async def _acquire(self, path: str, owner: int) -> Checkout:
         while True:
             checkout = self._checkouts.get((path, owner))
+            if checkout is not None and not checkout.users and self._is_outdated(checkout):
+                checkout.is_tainted = True
+                self._tainted.append(checkout)
             if checkout is None or checkout.is_tainted:
                 checkout = self._checkouts[path, owner] = Checkout(path, self._make_directory(), owner)
             checkout.users += 1
@@ -126,6 +139,9 @@ class Checkouts:
                 return checkout
             checkout.lock.release()
             self._drop_user(checkout)
+
+    def _is_outdated(self, checkout: Checkout) -> bool:
+        return trio.current_time() >= checkout.idle_since + self._idle_timeout
 
     def _drop_user(self, checkout: Checkout) -> None:
         checkout.users -= 1
@@ -158,7 +174,7 @@ class Checkouts:
     async def wait_for_expiry(self) -> None:
         """Wait until a checkout expires, or for `idle_timeout` seconds at most."""
         with trio.move_on_after(self._idle_timeout) as scope:
-            while True:
+            while not self._tainted:
                 scope.deadline = min([scope.deadline, *self._expiries().values()])
                 self._released = trio.Event()
                 await self._released.wait()
@@ -174,7 +190,7 @@ class Checkouts:
 
     async def aclose(self) -> None:
         """Remove all checkouts, even those in use."""
-        await self._remove(list(self._checkouts.values()))
+        await self._remove([*self._tainted, *self._checkouts.values()])
         await self._remove_memos(list(self._memos))
 
     async def _remove_memos(self, owners: list[weakref.ref[ClientEnvironment]]) -> None:

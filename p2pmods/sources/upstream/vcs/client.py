@@ -6,11 +6,13 @@ import json
 import math
 import os
 import re
-from contextlib import suppress
+import time
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn, TypeVar
+from weakref import WeakKeyDictionary
 
 import structlog
 import trio
@@ -23,10 +25,11 @@ from p2pmods.base.system.files import open_for_reading
 from p2pmods.go.gocmd.run_go import go_in_goroot
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.go.gomod.paths import check_path
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH, check_path
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.go.gomod.version_list import format_list
 from p2pmods.sources.upstream.errors import (
+    InvalidImportPath,
     Unreachable,
     Unresponsive,
     UpstreamFailed,
@@ -35,22 +38,26 @@ from p2pmods.sources.upstream.errors import (
     UpstreamUnavailable,
 )
 from p2pmods.sources.upstream.limits import ResourceKind
-from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, client_env_for
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, vcs_env_for
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
-from p2pmods.sources.upstream.vcs.clones import attach, evict, repair
+from p2pmods.sources.upstream.vcs.clone_check import check_clone
+from p2pmods.sources.upstream.vcs.clones import attach, evict, name_for_commands, remove, repair
 from p2pmods.sources.upstream.vcs.discovery import ImportTags
 from p2pmods.sources.upstream.vcs.env import (
     client_go_environment,
     go_environment,
     read_git_http_config,
     read_go_settings,
-    toolchain_environment,
 )
 from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
-from p2pmods.sources.upstream.vcs.git_wrapper import override_for_go, wrap_git
+from p2pmods.sources.upstream.vcs.git_wrapper import Event, override_for_go, take_event, wrap_git
 from p2pmods.sources.upstream.vcs.handover import Handovers, offer_handover
+from p2pmods.sources.upstream.vcs.refusals import Refusals
 from p2pmods.sources.upstream.vcs.routes import InspectionQueue, RouteFinder
+from p2pmods.sources.upstream.vcs.stalls import record_process, unless_stalled
 from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
+from p2pmods.sources.upstream.vcs.toolchains import download_toolchain, find_toolchain, may_switch
+from p2pmods.store.trust.evidence import VCS_WITH_LOGIN, Source, SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Mapping
@@ -67,6 +74,10 @@ SLOW_RUN_LOG_DELAY: Final = 30.0  # seconds after which a run of the `go` comman
 _CLONE_FAILURE: Final = re.compile(
     rb"\.lock': File exists|'origin' does not appear|not a git repository|dubious ownership|is corrupt|bad object"
     rb"|signal: (killed|terminated)|exit status (137|143)|codehost\.WorkDir|insufficient permission"
+)
+# Failures after which a clone is beyond repair. The group is its name.
+_DAMAGE: Final = re.compile(
+    rb"[/\\]([0-9a-f]{64}): exit status .*(is corrupt|(bad|invalid) object|not a tree object|inflate: )", re.DOTALL
 )
 # The usual results of a prefix probe. A damaged clone fails earlier, with Git's own message.
 _NO_SUCH_MODULE: Final = re.compile(rb' import path "|no matching versions|unknown revision')
@@ -88,22 +99,19 @@ class VcsLimits:
     checkout_idle_timeout: float = 60.0
     max_idle_checkouts: int = 6
     tag_check_timeout: float = 120.0
-
-
-@dataclass(frozen=True, slots=True)
-class _GoCommand:
-    """A `go` executable, and overrides for its usual environment."""
-
-    command: Path
-    environ: Mapping[str, str]
+    # The silence after which a run ends if its command was interrupted; see `stalls.py`.
+    abandon_timeout: float = 0.5
+    # The same in the node's own environment. A client with a short timeout may come back for a large repository, and
+    # a host sends a sign of life every five seconds while it packs one.
+    own_abandon_timeout: float = 6.0
 
 
 class VersionControl:
     """Downloads module files by running `go` in temporary directories under `temp_dir`, which must not be shared.
 
-    No zip is built for a `.mod` or `.info` request, and consecutive requests for one module path share a checkout. A
-    module that is private to the requesting client is downloaded in that client's environment, with the `go` command
-    found there. The methods raise UpstreamFailed or InvalidPath.
+    No zip is built for a `.mod` or `.info` request, and consecutive requests for one module path share a checkout.
+    `vcs_env_for` decides whether `go` runs in the environment of the requesting client, with the `go` command found
+    there. The methods raise UpstreamFailed or InvalidPath.
     """
 
     def __init__(
@@ -128,8 +136,8 @@ class VersionControl:
         `vcs_credentials` lets the runs in the node's own environment use the user's credentials. `settings` reads
         Go's settings from an environment. It is called in a thread, once per environment. `host_checker` detects an
         unresponsive host, which Git would wait a long time for. `node_url` returns the URL of the node's module
-        proxy, which serves toolchains. `clones` is the directory for the clones of the node's own environment, and
-        `max_clone_bytes`, which may block, returns how large it may be now.
+        proxy, which serves toolchains. `clones` is the directory for the lasting clones, and `max_clone_bytes`,
+        which may block, returns how large it may be now.
         """
         self._go = go
         self._import_tags = ImportTags(limits.checkout_idle_timeout)
@@ -145,6 +153,7 @@ class VersionControl:
         self._read_go_settings = settings
         self._node_url = node_url
         self._host_checker = host_checker
+        self._refusals: WeakKeyDictionary[ClientEnvironment, Refusals] = WeakKeyDictionary()
         self._handovers = Handovers()
         self._inspections = InspectionQueue(reachability)
         self._settings: Mapping[str, str] | None = None
@@ -157,31 +166,35 @@ class VersionControl:
         self.runs = 0  # how many times the `go` command has been run; read only by tests and simulations
         self._run_started_at: dict[Checkout, float] = {}  # for the runs in progress
 
-    async def fetch_file(self, key: FileKey, sink: Sink) -> None:
-        """Download one file of a module version into an empty sink."""
-        module = str(key.module)
+    async def fetch_file(self, key: FileKey, sink: Sink) -> Source:
+        """Download one file of a module version into an empty sink, and return its source."""
+        path = key.module.path
+        command = ["mod", "download"] if key.kind is FileKind.ZIP else ["list", "-m"]
+        arguments = [*command, "-json", str(key.module)]
 
-        async def download(checkout: Checkout, client_env: ClientEnvironment | None) -> BinaryIO:
+        async def download(checkout: Checkout, client_env: ClientEnvironment | None) -> tuple[BinaryIO, Source]:
             file = checkout.downloads / key.url_path
             if not file.is_file():
-                arguments = ["mod", "download", "-json"] if key.kind is FileKind.ZIP else ["list", "-m", "-json"]
                 try:
-                    await self._run(checkout, client_env, [*arguments, module])
+                    await self._run(checkout, client_env, arguments)
                 except NeedsNewerGo as error:
-                    newer = self._newer_go(error.needed, key.module.path, await self._read_settings(client_env))
-                    if newer is None:
-                        raise
-                    await self._run(checkout, client_env, [*arguments, module], newer)
-            return _open_download(file, ResourceKind[key.kind.name])
+                    with ExitStack() as stack:
+                        newer = await self._newer_go(error, client_env, stack)
+                        await self._run(checkout, client_env, arguments, newer)
+            name = VCS_WITH_LOGIN if client_env is not None and not client_env.applies_to(path) else SOURCE
+            source = Source(SourceKind.VCS, name, time.time(), is_unconfirmed=checkout.is_unconfirmed)
+            return _open_download(file, ResourceKind[key.kind.name]), source
 
-        with await self._in_checkout(key.module.path, key, download, close=lambda file: file.close()) as opened:
+        opened, source = await self._in_checkout(path, key, download, close=lambda result: result[0].close())
+        with opened:
             while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
                 sink.write(data)
+        return source
 
     async def versions(self, path: str) -> bytes:
         """Return the body of `@v/list`, including retracted versions."""
         output: dict[str, Any] = {}
-        if client_env_for(path) is not None or self._host_guard.is_exempt(path):
+        if not _is_guarded(path, vcs_env_for(path)) or self._host_guard.is_exempt(path):
             output = await self._go_list(path, "-versions", "-retracted", path)
         if not output.get("Versions"):
             # This fetches a commit, but it tells a package from a module, and names the repository for the guard.
@@ -223,13 +236,15 @@ class VersionControl:
         settings = await self._read_settings(client_env)
         if not modules or (go := self._default_go(settings)) is None:
             return {}
+        if self._refusals_of(client_env).includes_host_of(modules[0].path):
+            return {}
         reference = self._clones_for(client_env, settings)
         async with self._checkouts.use_once(modules[0].path) as checkout:
             with suppress(OSError, LimitExceeded):
                 (checkout.work_dir / "origins").write_text(format_reuse(origins))
                 env = self._environment(checkout, client_env, settings) | _NO_DIALOGS
                 result = await run_bounded(
-                    [go.command, "mod", "download", "-json", "-reuse=origins", *map(str, modules)],
+                    [go, "mod", "download", "-json", "-reuse=origins", *map(str, modules)],
                     cwd=checkout.work_dir,
                     env=self._with_git_wrapper(env, checkout, client_env, reference),
                     timeout=self._limits.tag_check_timeout,
@@ -282,14 +297,14 @@ class VersionControl:
     ) -> T:
         """Call `work` with the checkout for module `path`. See `Handovers.run` for `request` and `close`."""
         check_path(path)
-        client_env = client_env_for(path)
+        client_env = vcs_env_for(path)
         started = trio.current_time()
-        if client_env is None:
-            if self._go is None:
-                raise UpstreamUnavailable(SOURCE, _NO_GO)
+        if client_env is None and self._go is None:
+            raise UpstreamUnavailable(SOURCE, _NO_GO)
+        if _is_guarded(path, client_env):
             self._check_reachable(self._reachability, path)
             await self._run_checked(path, partial(self._host_guard.check, path))
-        elif client_env.reachability.begin_attempt(path, now=started):
+        if client_env is not None and client_env.reachability.begin_attempt(path, now=started):
             raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
         owner = 0 if client_env is None else client_env.number
 
@@ -297,10 +312,12 @@ class VersionControl:
             async with self._checkouts.use(path, owner) as checkout:
                 return await work(checkout, client_env)
 
+        timeout = self._limits.own_abandon_timeout if client_env is None else self._limits.abandon_timeout
+        watched_work = partial(unless_stalled, locked_work, close, timeout)
         try:
             if client_env is None or not client_env.is_one_command:  # Another command must not get old refs.
-                return await locked_work()
-            return await self._handovers.run((path, owner), request, locked_work, close)
+                return await watched_work()
+            return await self._handovers.run((path, owner), request, watched_work, close)
         except Unresponsive:
             # Finding the route takes a run of `go`, which the command's other requests for this path can skip.
             if client_env is not None and is_fail_fast():
@@ -338,7 +355,7 @@ class VersionControl:
         checkout: Checkout,
         client_env: ClientEnvironment | None,
         arguments: list[str],
-        go: _GoCommand | None = None,
+        go: Path | None = None,
     ) -> Completed:
         host, reachability = (
             _authority_for(checkout.path),
@@ -358,7 +375,7 @@ class VersionControl:
                     pass  # already recorded by the code that raised it
                 elif isinstance(failure, Unreachable):
                     reachability.failed(host, started=started, now=trio.current_time())
-                elif not isinstance(failure, UpstreamUnavailable):  # the host responded, although with a refusal
+                elif not isinstance(failure, (UpstreamUnavailable, InvalidImportPath)):  # The host has said no.
                     reachability.succeeded(host, now=trio.current_time())
                 raise
             finally:
@@ -386,17 +403,16 @@ class VersionControl:
 
     def _clones_for(self, client_env: ClientEnvironment | None, settings: Mapping[str, str]) -> Path | None:
         """Return the lasting clones of an environment, or None if it has none."""
-        if client_env is not None:
-            module_cache = Path(settings.get("GOMODCACHE", ""))
-            return module_cache / "cache" / "vcs" if module_cache.is_absolute() else None
         if self._clones is None:
             return None
         with suppress(OSError):
             self._clones.mkdir(mode=0o700)
+        if client_env is not None:
+            return self._clones / name_for_commands(settings.get("GOMODCACHE", ""))
         return self._clones / ("credentials" if self._may_use_credentials else "anonymous")
 
     async def _run_with_clones(
-        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
+        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: Path | None
     ) -> Completed:
         """Run `go` with the lasting clones, and again if they were damaged or removed, finally without them."""
         clones = self._clones_for(client_env, await self._read_settings(client_env))
@@ -408,47 +424,74 @@ class VersionControl:
                 result = await self._run_process(checkout, client_env, arguments, go)
             finally:
                 is_intact = marker.remove()
-                if client_env is None:
-                    self._clones_fit_in = math.inf
+                self._clones_fit_in = math.inf
                 with trio.CancelScope(shield=True):
-                    if result is None or (result.status != 0 and not _NO_SUCH_MODULE.search(result.stderr)):
-                        is_intact &= not await trio.to_thread.run_sync(repair, clones)
-                    if result is not None and result.status != 0:
-                        is_intact &= _CLONE_FAILURE.search(result.stdout + result.stderr) is None
+                    is_intact &= await trio.to_thread.run_sync(_inspect_clones, clones, checkout, result)
                     if not is_intact:
                         await trio.to_thread.run_sync(checkout.clear)
+            if take_event(checkout.directory, Event.UNCONFIRMED) and result.status == 0:
+                checkout.is_unconfirmed = True
+                checkout.is_tainted = True  # The host may answer the next request.
             if is_intact:
                 return result
         return await self._run_process(checkout, client_env, arguments, go)
 
     async def _run_process(
-        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
+        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: Path | None
     ) -> Completed:
         settings = await self._read_settings(client_env)
         go = go or self._default_go(settings)
         if go is None:
             raise UpstreamUnavailable(SOURCE, _NO_GO)
-        env = self._environment(checkout, client_env, settings) | dict(go.environ)
+        env = self._environment(checkout, client_env, settings)
         routes = RouteFinder(checkout.path.partition("/")[0], env, is_insecure=_is_insecure(checkout.path, settings))
         wrapped = self._with_git_wrapper(env, checkout, client_env)
+        has_script = wrapped != env
         if arguments[0] == "list":
             arguments = ["list", "-v", *arguments[1:]]  # prints the `go-import` tag
 
-        async def start(overrides: Mapping[str, str]) -> Completed:
+        def on_start(pid: int) -> None:
+            routes.on_start(pid)
+            record_process(pid)
+
+        async def start(login: Mapping[str, str], discovery: Mapping[str, str]) -> Completed:
             return await run_bounded(
-                [go.command, *arguments],
+                [go, *arguments],
                 cwd=checkout.work_dir,
-                env=override_for_go(wrapped, overrides),
+                env=override_for_go(wrapped, {**login, **discovery}),
                 timeout=self._limits.run_timeout,
                 max_output=_MAX_OUTPUT,
                 allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
                 stop_gently=True,
-                on_start=routes.on_start,
+                on_start=on_start,
             )
 
-        # `go` needs the real network to download a toolchain, and to judge a refusal in `_is_skipped_by_go`.
-        may_repeat = wrapped != env and not go.environ and not checkout.is_tainted
-        run = partial(self._import_tags.run, checkout.path, client_env, start, may_repeat=may_repeat)
+        async def run_once(login: Mapping[str, str]) -> Completed:
+            # `go` needs the real network to judge a refusal in `_is_skipped_by_go`.
+            may_repeat = has_script and not checkout.is_tainted
+            result = await self._import_tags.run(
+                checkout.path, client_env, partial(start, login), may_repeat=may_repeat
+            )
+            if result.status == 0 and not has_script:
+                await check_clone(checkout, result.stdout, env)
+            return result
+
+        run = partial(self._refusals_of(client_env).run, checkout, run_once)
+        try:
+            return await self._run_watched(run, routes, checkout)
+        except OSError as error:
+            raise UpstreamUnavailable(SOURCE, f"cannot start {go}: {error.strerror}") from error
+
+    def _refusals_of(self, client_env: ClientEnvironment | None) -> Refusals:
+        """Return the refusals of the client's command if it is known, or else those of one run."""
+        if client_env is None or not client_env.is_one_command:
+            return Refusals()
+        return self._refusals.setdefault(client_env, Refusals())
+
+    async def _run_watched(
+        self, run: Callable[[], Awaitable[Completed]], routes: RouteFinder, checkout: Checkout
+    ) -> Completed:
+        """Call `run`, and taint the checkout if it is stopped. Raises UpstreamFailed and OSError."""
         try:
             if self._host_checker is None or not is_fail_fast():
                 return await run()
@@ -457,8 +500,6 @@ class VersionControl:
         except LimitExceeded as error:
             checkout.is_tainted = True
             raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
-        except OSError as error:
-            raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error
         except BaseException:
             checkout.is_tainted = True
             raise
@@ -495,37 +536,40 @@ class VersionControl:
         reference: Path | None = None,
     ) -> dict[str, str]:
         memo = self._checkouts.memo(checkout, client_env)
+        is_private = client_env is not None and client_env.applies_to(checkout.path)
         with suppress(OSError):
             return env | wrap_git(
-                checkout.directory, env, memo=memo, follows_host=client_env is None, reference=reference
+                checkout.directory, env, memo=memo, follows_host=not is_private, reference=reference
             )
         return env
 
-    def _default_go(self, settings: Mapping[str, str]) -> _GoCommand | None:
+    def _default_go(self, settings: Mapping[str, str]) -> Path | None:
         """Return the `go` command in GOROOT, or else the node's own, or None.
 
         The one on PATH may be a version manager's shim that fails in a checkout.
         """
-        command = go_in_goroot(settings.get("GOROOT", "")) or self._go
-        return None if command is None else _GoCommand(command, {})
+        return go_in_goroot(settings.get("GOROOT", "")) or self._go
 
-    def _newer_go(self, needed: str, path: str, settings: Mapping[str, str]) -> _GoCommand | None:
-        """Return a `go` command for a module that requires Go `needed`, or None.
+    async def _newer_go(self, error: NeedsNewerGo, client_env: ClientEnvironment | None, stack: ExitStack) -> Path:
+        """Return a `go` command that avoids `error`, and exists until `stack` is closed. Raises UpstreamFailed.
 
-        Prefer a toolchain that the user has already downloaded. Otherwise, if GOTOOLCHAIN allows switching, use the
-        default command and let it download a toolchain from the node.
+        For a client other than a local `go` command, the toolchain goes into a checkout that all modules share.
         """
-        toolchains = Path(settings.get("GOMODCACHE") or "/nowhere", "golang.org").glob("toolchain@v0.0.1-go*")
-        version, goroot = max(
-            ((_toolchain_version(directory.name), str(directory)) for directory in toolchains), default=((), "")
-        )
-        command = go_in_goroot(goroot)
-        if version >= _toolchain_version(f"-go{needed}") and command is not None:
-            return _GoCommand(command, {})
-        default = self._default_go(settings)
-        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self._node_url():
-            return None
-        return _GoCommand(default.command, toolchain_environment(self._node_url(), path, settings))
+        settings = await self._read_settings(client_env)
+        module_cache = settings.get("GOMODCACHE", "")
+        if (found := find_toolchain(module_cache, error.needed)) is not None:
+            return found
+        go = self._default_go(settings)
+        if go is None or not may_switch(settings) or not self._node_url():
+            raise error
+        async with self._checkouts.use(TOOLCHAIN_PATH) as checkout:
+            stack.enter_context(self._checkouts.keep(checkout))
+            env = self._environment(checkout, client_env, settings)
+            if client_env is not None and client_env.is_go and module_cache:
+                env["GOMODCACHE"] = module_cache
+            return find_toolchain(env["GOMODCACHE"], error.needed) or await download_toolchain(
+                go, error.needed, directory=checkout.work_dir, environ=env, settings=settings, proxy=self._node_url()
+            )
 
     async def _read_settings(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
         """Return Go's settings in `client_env`, or in the node's own environment if it is None."""
@@ -555,18 +599,38 @@ class VersionControl:
             output = _parse_json(result.stdout) if result.stdout.strip() else {}
             error = output.get("Error")
             text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
-            has_login = client_env is not None or self._may_use_credentials
-            private = (self._settings or {}).get("GOPRIVATE", "")
+            has_login = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
+            private = (await self._read_settings(client_env)).get("GOPRIVATE", "")
             raise classify_error(
                 text, directory, "" if has_login else self._host_guard.login_advice(checkout.path, private)
             )
         origin = _parse_json(result.stdout).get("Origin")
-        if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
+        if _is_guarded(checkout.path, client_env) and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
             try:
                 await self._host_guard.check_url(origin["URL"], checkout.path)
             except UpstreamFailed:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
+
+
+def _is_guarded(path: str, client_env: ClientEnvironment | None) -> bool:
+    """Return whether `InternalHostGuard` decides which hosts may be contacted for module `path`."""
+    return client_env is None or not client_env.needs_no_record(path)
+
+
+def _inspect_clones(clones: Path, checkout: Checkout, result: Completed | None) -> bool:
+    """Repair the clones after a run, and return whether its `result` is reliable. It is None after a kill. Blocks."""
+    errors = b"" if result is None or result.status == 0 else result.stdout + result.stderr
+    is_stale = take_event(checkout.directory, Event.STALE)
+    damaged = take_event(checkout.directory, Event.DAMAGED)
+    if damage := _DAMAGE.search(errors):
+        damaged = damage[1].decode()
+    if damaged:
+        with suppress(OSError):
+            remove(clones / damaged)
+    may_have_leftovers = result is None or (result.status != 0 and not _NO_SUCH_MODULE.search(result.stderr))
+    is_repaired = may_have_leftovers and repair(clones)
+    return not (is_stale or damaged or is_repaired or _CLONE_FAILURE.search(errors))
 
 
 def _open_download(file: Path, kind: ResourceKind) -> BinaryIO:
@@ -584,12 +648,6 @@ def _is_insecure(path: str, settings: Mapping[str, str]) -> bool:
 def _authority_for(path: str) -> str:
     """Return the `host:port` at which the `go` command looks for module `path`."""
     return f"{path.partition('/')[0]}:443"
-
-
-def _toolchain_version(toolchain: str) -> tuple[int, ...]:
-    """Return the version in a toolchain's name, such as (1, 27, 1) for `…-go1.27.1.linux-amd64`."""
-    version = re.match(r"[0-9.]*", toolchain.partition("-go")[2])
-    return tuple(int(number) for number in version[0].split(".") if number) if version else ()
 
 
 def _parse_json(output: bytes) -> dict[str, Any]:

@@ -1,7 +1,8 @@
 """Lasting clones: directories with the layout of `$GOMODCACHE/cache/vcs`, to which checkouts are linked.
 
-A clone answers without asking for credentials. A client's runs therefore use the clones in that client's own module
-cache, which it can read anyway, and runs in the node's environment use clones in the data directory.
+They are all in the node's data directory. In the user's own clones, the node would block other commands with its
+locks, and could not remove stale tags. A clone answers without asking for credentials, so commands share clones only
+if they share a module cache, as they do without the node. Runs in the node's own environment have separate ones.
 
 `go` keeps each clone in a directory HASH, locks HASH.lock while it changes the clone, and starts again if HASH.info
 is missing. The functions here take the same lock, and they all block.
@@ -9,6 +10,7 @@ is missing. The functions here take the same lock, and they all block.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import sys
 import tempfile
@@ -36,20 +38,23 @@ class Marker:
     """An empty directory beside the clones, which shows whether they were removed during a run.
 
     `go` takes a go.mod file that Git cannot read for one that does not exist, so such a run may succeed with wrong
-    content. `go clean -modcache` changes the mode of every directory before it removes the first file.
+    content.
     """
 
     path: Path
-    mode: int
 
     def remove(self) -> bool:
-        """Remove the marker, and return whether it was untouched."""
+        """Remove the marker, and return whether it still existed."""
         try:
-            mode = self.path.stat().st_mode
             self.path.rmdir()
         except OSError:
             return False
-        return mode == self.mode
+        return True
+
+
+def name_for_commands(module_cache: str) -> str:
+    """Return the name of the directory with the clones of the commands that have this GOMODCACHE."""
+    return hashlib.sha256(os.fsencode(module_cache)).hexdigest()[:12]
 
 
 def attach(link: Path, clones: Path) -> Marker | None:
@@ -62,8 +67,7 @@ def attach(link: Path, clones: Path) -> Marker | None:
         if link.samefile(clones):
             if _list(clones, "*/shallow.lock"):  # `go` would fetch the whole history before it fails.
                 repair(clones)
-            marker = Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones))
-            return Marker(marker, marker.stat().st_mode)
+            return Marker(Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones)))
     except OSError:
         pass
     with suppress(OSError):
@@ -127,7 +131,7 @@ def _has_running_git(clone: Path) -> bool:
 
 
 def evict(root: Path, max_bytes: float) -> list[int]:
-    """Remove the node's own clones under `root` until the rest fit in `max_bytes`, and return their sizes.
+    """Remove clones under `root` until the rest fit in `max_bytes`, and return their sizes.
 
     The most recently updated ones are kept, and so is a clone that is being updated.
     """
@@ -138,14 +142,22 @@ def evict(root: Path, max_bytes: float) -> list[int]:
             max_bytes -= size
             continue
         with suppress(OSError):
-            with _locked(clone):
-                for marker in _list(clone.parent, f"{_MARKER_PREFIX}*"):  # `go` reads a clone without its lock.
-                    remove_tree(marker)
-                clone.with_suffix(".info").unlink(missing_ok=True)
-                remove_tree(clone)
+            remove(clone)
             freed.append(size)
             clone.with_suffix(".lock").unlink()
+    for directory in _list(root, "*"):
+        with suppress(OSError):  # It is not empty.
+            directory.rmdir()
     return freed
+
+
+def remove(clone: Path) -> None:
+    """Remove a clone, so that `go` starts a new one. Raises OSError if it is being updated."""
+    with _locked(clone):
+        for marker in _list(clone.parent, f"{_MARKER_PREFIX}*"):  # `go` reads a clone without its lock.
+            remove_tree(marker)
+        clone.with_suffix(".info").unlink(missing_ok=True)
+        remove_tree(clone)
 
 
 def _measure(clone: Path) -> tuple[float, int]:

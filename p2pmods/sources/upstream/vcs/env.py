@@ -1,7 +1,7 @@
 """Build the environment in which the node runs the `go` command.
 
-For public modules it is built from scratch, and inherits only a fixed list of the user's variables and settings,
-unless `vcs_credentials` is set. For a client's private modules it is the client's own environment, in which `go`
+By default it is built from scratch, and inherits only a fixed list of the user's variables and settings,
+unless `vcs_credentials` is set. Where `vcs_env_for` says so, it is the client's own environment, in which `go`
 would run version control without the node.
 """
 
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.system.programs import run_captured
-from p2pmods.go.gocmd.run_go import find_go, read_go_env
+from p2pmods.go.gocmd.run_go import find_go, go_in_goroot, read_go_env
 from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
@@ -52,12 +52,12 @@ MAX_GIT_CONFIG: Final = 1 << 20
 GIT_CONFIG_TIMEOUT: Final = 10.0  # seconds
 
 _VCS_SETTINGS: Final = ("GOVCS", "GOINSECURE", "GOPRIVATE")
-_GO_SETTINGS: Final = (*_VCS_SETTINGS, "GOAUTH", "GOROOT", "GOMODCACHE", "GOSUMDB")  # read from the user's `go`
+_GO_SETTINGS: Final = (*_VCS_SETTINGS, "GOAUTH", "GOROOT", "GOMODCACHE", "GOSUMDB", "GOFLAGS")
 
 
 def read_go_settings(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the settings of the `go` command in `environ`, or {} if there is none. Blocks. Raises UserError."""
-    go = find_go(environ)
+    go = go_in_goroot(environ.get("GOROOT", "")) or find_go(environ)
     if go is None:
         return {}
     toolchain = GoSettings(environ).get("GOTOOLCHAIN")  # `go env` is run with a different GOTOOLCHAIN
@@ -149,17 +149,6 @@ def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], .
         return ()
     pairs = (line.partition("\n") for line in done.stdout[:MAX_GIT_CONFIG].decode("utf-8", "replace").split("\0"))
     return tuple((key, value) for key, _, value in pairs if key.rpartition(".")[2].lower() in _GIT_HTTP_KEYS)
-
-
-def toolchain_environment(proxy: str, path: str, settings: Mapping[str, str]) -> dict[str, str]:
-    """Return overrides that let `go` download a newer toolchain from `proxy` but still get module `path` directly."""
-    return {
-        "GOTOOLCHAIN": settings.get("GOTOOLCHAIN") or "auto",
-        "GOPROXY": proxy,
-        "GONOPROXY": path,
-        "GOSUMDB": settings.get("GOSUMDB") or "sum.golang.org",  # `go` requires one for toolchains
-        "GONOSUMDB": path,
-    }
 
 
 def _git_config(config: Sequence[tuple[str, str]], start: int = 0) -> dict[str, str]:

@@ -4,7 +4,8 @@ A `go` process lists a repository's refs once, and fetches its whole history at 
 for each request, so the script remembers both steps for as long as the client's command runs. It passes every
 command line that it does not know to Git unchanged. Without it, as on Windows, each run repeats those steps.
 
-The script also saves a round trip in each shallow fetch, which makes up for starting the processes.
+The script also saves a round trip in each shallow fetch, which makes up for starting the processes. It keeps a
+lasting clone from answering with a tag that the host has moved, and reports each `Event` that `go` does not.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import os
 import shlex
 import shutil
 import sys
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -29,31 +31,46 @@ if [ "$GIT_DIR" -ef . ]; then cd -P . && GIT_DIR=$PWD; fi
 clone=${PWD##*/}
 memo=$P2PMODS_GIT_MEMO/$clone
 
-list_refs_once() {
-    [ -f "$memo.refs" ] && return
+report() { printf '%s\n' "$clone" >"$P2PMODS_GIT_EVENTS/$1"; }
+is_listed() { [ -f "$memo.refs" ] || [ -f "$memo.failed" ]; }
+
+# Runs Git to list the host's refs, unless another run has done so.
+ask_once() {
+    is_listed && return
+    [ "$P2PMODS_GIT_ON_REFUSAL" = repeat ] && exit 128  # Without the login, `go` has found another repository.
     exec 9>>"$memo.lock"  # shows RouteFinder which runs wait for each other
-    has_waited=1
-    [ -f "$memo.failed" ] && has_waited=  # That failure came before this run.
     tool flock 9 2>/dev/null  # Where this program is missing, the loop does the waiting.
-    until [ -f "$memo.refs" ] || tool ln -s $$ "$memo.pid" 2>/dev/null; do
-        has_waited=1
+    until is_listed || tool ln -s $$ "$memo.pid" 2>/dev/null; do
         holder=$(tool readlink "$memo.pid")
         kill -0 "$holder" 2>/dev/null || break
         while [ -h "$memo.pid" ] && kill -0 "$holder" 2>/dev/null; do tool sleep 0.02 || break 2; done
     done
-    [ -f "$memo.refs" ] && return
+    is_listed && return
     trap 'tool rm -f "$memo.pid"' EXIT
     trap 'exit 143' TERM
-    if [ "$has_waited" ] && [ -f "$memo.failed" ]; then  # Otherwise the waiting runs would time out one by one.
-        tool cat "$memo.failed" >&2
-        return 128
-    fi
-    tool rm -f "$memo.failed"
-    git "$@" >"$memo.$$" 2>"$memo.$$.error" 9>&- && tool mv -f "$memo.$$" "$memo.refs" && return
+    git "$@" >"$memo.$$" 2>"$memo.$$.error" 9>&-
     status=$?
-    tool cat "$memo.$$.error" >&2
-    [ $status = 128 ] && tool mv -f "$memo.$$.error" "$memo.failed"
-    return $status
+    if [ $status = 0 ]; then
+        delete_stale_tags "$memo.$$" 2>/dev/null
+        tool mv -f "$memo.$$" "$memo.refs"
+    elif [ $status = 128 ] && ! tool grep -qE "'origin' does not|not a git repo|dubious owner" "$memo.$$.error"; then
+        tool mv -f "$memo.$$.error" "$memo.failed"
+    else  # The failure does not lie with the host.
+        tool cat "$memo.$$.error" >&2
+        exit $status
+    fi
+}
+
+# Succeeds if $memo.refs has the host's refs, and otherwise fails as Git did.
+list_refs() {
+    ask_once "$@"
+    [ -f "$memo.refs" ] && return
+    tool cat "$memo.failed" >&2
+    if tool grep -qiE 'authentication failed|could not read (username|password)|error: 40[13]' "$memo.failed"; then
+        report refused
+        [ "$P2PMODS_GIT_ON_REFUSAL" = stop ] && kill $PPID && tool sleep 0.02
+    fi
+    return 128
 }
 
 # A host ignores an offered commit if it has been offered a child of it, even a shallow one, and then resends the
@@ -104,7 +121,7 @@ fetch_by_hash() {
 }
 
 delete_stale_tags() {
-    local_tags | tool grep -vxFf "$memo.refs" | while read -r hash ref; do
+    local_tags | tool grep -vxFf "$1" | while read -r hash ref; do
         git --git-dir=. update-ref -d "$ref" "$hash"
     done
 }
@@ -115,15 +132,17 @@ has_all_tags() {
 
 case "$*" in
 "ls-remote -q "*)
-    list_refs_once "$@" || exit
-    if [ "$P2PMODS_GIT_FOLLOW" ]; then delete_stale_tags 2>/dev/null; fi
+    list_refs "$@" || exit
     tool cat "$memo.refs"
     exit ;;
 "ls-remote "*://*)  # `go` tries a scheme, and ignores the output.
-    memo=$P2PMODS_GIT_MEMO/reached
-    tool grep -qsxF "$*" "$memo" && exit
-    git "$@" && printf '%s\n' "$*" >>"$memo"
-    exit ;;
+    memo=$P2PMODS_GIT_MEMO/schemes
+    tool grep -qsxF "0 $*" "$memo" && exit
+    tool grep -qsxF "128 $*" "$memo" && exit 128
+    git "$@"
+    status=$?
+    printf '%s\n' "$status $*" >>"$memo"
+    exit $status ;;
 "fetch -f "*" refs/tags/*:refs/tags/*")
     [ -f "$memo.fetched" ] && [ -s FETCH_HEAD ] && [ ! -f shallow ] && exit
     [ "$P2PMODS_GIT_REFERENCE" ] && exec git "$@"  # This is not the clone of the other runs.
@@ -135,7 +154,15 @@ case "$*" in
 "fetch --unshallow "*" origin")
     unshallow_without_resending 2>/dev/null && exit ;;
 "tag -l")  # If this prints nothing, `go` asks the host for the tag's commit.
-    [ "$P2PMODS_GIT_FOLLOW" ] && exit ;;
+    [ "$P2PMODS_GIT_FOLLOW" ] && exit
+    list_refs ls-remote -q origin && exit
+    report unconfirmed ;;
+"cat-file "*"blob "*:*)  # `go` takes any failure for a missing file, and may then invent a go.mod.
+    git "$@" && exit
+    for name; do :; done
+    entry=$(git --git-dir=. ls-tree "${name%%:*}" -- "${name#*:}") || report damaged
+    case $entry in [0-9]*" blob "*) report damaged ;; esac
+    exit 128 ;;
 "for-each-ref "*--merged*)  # If this prints nothing, `go` fetches all tags before it chooses a pseudo-version.
     [ "$P2PMODS_GIT_FOLLOW" ] && [ ! -f "$memo.fetched" ] && ! has_all_tags && exit ;;
 "remote add "*)
@@ -149,14 +176,39 @@ exec git "$@"
 """
 
 
+class Event(StrEnum):
+    """Something that the script or `check_clone` has seen in a run. Its value is the name of a file."""
+
+    DAMAGED = "damaged"  # The clone lacks a file that its commit lists.
+    REFUSED = "refused"  # The host has refused the login over HTTP.
+    STALE = "stale"  # `go` has used a tag that the host has moved or deleted.
+    UNCONFIRMED = "unconfirmed"  # The host has not listed its tags, so `go` may have used those of the clone.
+
+
+def report_event(directory: Path, event: Event, clone: str) -> None:
+    """Record an event as the script does. Raises OSError."""
+    (directory / event).write_text(clone)
+
+
+def take_event(directory: Path, event: Event) -> str:
+    """Return the name of the clone in which `event` has happened since the last call, or "" if it has not."""
+    file = directory / event
+    try:
+        clone = file.read_text().strip()
+        file.unlink()
+    except FileNotFoundError:
+        return ""
+    return clone
+
+
 def wrap_git(
     directory: Path, environ: Mapping[str, str], *, memo: Path, follows_host: bool, reference: Path | None
 ) -> dict[str, str]:
     """Write the script under `directory`, and return the variables that enable it in `environ`. Raises OSError.
 
-    Runs with the same `memo` directory see the same refs. With `follows_host`, a clone's tags count only if the host
-    still has them, as if the clone were new. A new clone reads the objects of its counterpart in `reference`, if any,
-    like one made by `git clone --reference`.
+    Runs with the same `memo` directory see the same refs. With `follows_host`, a clone answers exactly like a new
+    one. Without it, the clone's tags are used if the host fails, as `go` alone uses them. A new clone reads the
+    objects of its counterpart in `reference`, if any, like one made by `git clone --reference`.
     """
     path = environ.get("PATH", "")
     if sys.platform == "win32" or os.pathsep in str(directory) or shutil.which("git", path=path) is None:
@@ -174,6 +226,7 @@ def wrap_git(
     return {
         "PATH": f"{script.parent}{os.pathsep}{path}",
         "P2PMODS_GIT_MEMO": str(memo),
+        "P2PMODS_GIT_EVENTS": str(directory),
         "P2PMODS_GIT_FOLLOW": "1" if follows_host else "",
         "P2PMODS_GIT_REFERENCE": str(reference or ""),
         "P2PMODS_GIT_RESTORE": "",
@@ -183,6 +236,8 @@ def wrap_git(
 def override_for_go(environ: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:
     """Return `environ`, in which the script must be enabled, with `overrides` that Git does not see."""
     commands = [
-        f"export {name}={shlex.quote(environ[name])}" if name in environ else f"unset {name}" for name in overrides
+        f"export {name}={shlex.quote(environ[name])}" if name in environ else f"unset {name}"
+        for name in overrides
+        if not name.startswith("P2PMODS_GIT_")
     ]
     return {**environ, **overrides, "P2PMODS_GIT_RESTORE": "; ".join(commands)}

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from p2pmods.sources.upstream.errors import Unresponsive
 
-HANDOVER_TIMEOUT: Final = 1.0  # seconds; short, because the run may hold the lock of the user's clone
+HANDOVER_TIMEOUT: Final = 1.0  # seconds; short, because the run may hold the lock of a clone
 
 T = TypeVar("T")
 

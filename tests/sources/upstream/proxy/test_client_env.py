@@ -1,4 +1,4 @@
-"""Private modules, and only those, are downloaded in the environment of the client that requests them."""
+"""The node runs Git in a client's environment where `go` alone would have run it there."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.base.concurrency.waiting_clients import client_waits
+from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits
 from p2pmods.base.errors import NotFound, Refused
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.errors import Unreachable
@@ -67,13 +67,26 @@ async def environ_for(vcs: VersionControl, path: str) -> str:
 
 
 @posix
-async def test_only_private_modules_use_the_client_environment(vcs: VersionControl) -> None:
-    with client_waits(client_env=make_client_env(TOKEN="t0ken", GOAUTH="netrc")):
+@pytest.mark.parametrize("goproxy", ["http://127.0.0.1:1", "http://127.0.0.1:1|direct"])
+async def test_other_modules_use_the_client_environment_only_in_place_of_direct(
+    vcs: VersionControl, tmp_path: Path, goproxy: str
+) -> None:
+    environ = {"PATH": os.environ["PATH"], "TOKEN": "t0ken", "GOPROXY": goproxy}
+    with client_waits(client_env=ClientEnvironment(environ, Patterns(SECRET), program=tmp_path / "go")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
-        assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
+        assert ("t0ken" in await environ_for(vcs, "github.com/partner/sdk")) == ("direct" not in goproxy)
+        Waiters().attach_current_task()  # as for a prefetch
+        assert "t0ken" not in await environ_for(vcs, "github.com/partner/guess")
+    assert "t0ken" not in await environ_for(vcs, SECRET)
+
+
+@posix
+async def test_an_internal_host_is_contacted_only_for_a_module_that_go_sum_lists(vcs: VersionControl) -> None:
+    environ = {"PATH": os.environ["PATH"], "GOENV": "off"}
+    with client_waits(client_env=ClientEnvironment(environ, Patterns(), is_listed="10.0.0.1/listed".__eq__)):
+        assert await vcs.versions("10.0.0.1/listed")
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await vcs.versions("10.0.0.1/stranger")
-    assert "t0ken" not in await environ_for(vcs, SECRET)
 
 
 @pytest.mark.slow
@@ -81,10 +94,14 @@ async def test_only_private_modules_use_the_client_environment(vcs: VersionContr
 async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
     count = VcsLimits().max_concurrent_runs + 1
     hanging = make_client_env(SLEEP="600")  # A request has only a weak reference to it.
-    async with trio.open_nursery() as nursery:
+
+    async def hang(path: str) -> None:
         with client_waits(client_env=hanging):
-            for i in range(count):
-                nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
+            await vcs.versions(path)
+
+    async with trio.open_nursery() as nursery:
+        for i in range(count):
+            nursery.start_soon(hang, f"{SECRET}{i}")
         with trio.fail_after(60):
             await wait_until(lambda: len(vcs._run_started_at) >= count, timeout=60)
             assert await environ_for(vcs, SECRET)
@@ -124,7 +141,7 @@ def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, e
     assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "fetch.unpackLimit")
 
 
-def test_environment_is_released_with_its_session() -> None:
+async def test_environment_is_released_with_its_session() -> None:
     client_env = make_client_env(TOKEN="t0ken")
     assert "t0ken" not in repr(client_env)
     with client_waits(client_env=client_env):

@@ -6,6 +6,7 @@ import json
 import os
 import ssl
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -14,6 +15,7 @@ import trustme
 from structlog.testing import capture_logs
 
 from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
+from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Refused
 from p2pmods.go.gocmd.run_go import find_go
@@ -37,6 +39,7 @@ from tests.sources.upstream.world import MOD, QUICK, WIDGET, ZIP, accept_any, up
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
 AUTH = basic_auth("me", "s3cret")
@@ -125,6 +128,34 @@ async def test_goauth_off_disables_netrc(user: User, secure: FakeUpstream) -> No
         user.goauth = goauth
         await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert sent(secure) == [AUTH, None, AUTH]
+    client.close()
+
+
+async def test_after_a_401_each_command_uses_its_own_credentials(user: User, secure: FakeUpstream) -> None:
+    user.program("login", f"import os; say('{secure.url}', os.environ['TOKEN'])")
+    user.goauth = "login"
+    user.environ["TOKEN"] = "monday"
+    secure.fault("/", Login("tuesday"))
+    client = user.client()
+    get = partial(client.get, secure.url, MOD.url_path, ResourceKind.MOD)
+
+    def command(token: str) -> AbstractContextManager[None]:
+        environ = {**user.environ, "GOAUTH": "login", "TOKEN": token}
+        return client_waits(client_env=ClientEnvironment(environ, Patterns()))
+
+    async def fail(task_status: trio.TaskStatus[None]) -> None:
+        task_status.started()
+        with command("monday"), pytest.raises(Refused):
+            await shared.get("mod", get)
+
+    async with trio.open_nursery() as nursery:
+        shared = Singleflight[bytes](nursery, Refused)
+        await nursery.start(fail)
+        with command("tuesday"):
+            assert await shared.get("mod", get) == await get()
+    with pytest.raises(Refused):  # The node has not kept the command's token.
+        await get()
+    assert sent(secure) == ["monday", "monday", "tuesday", "tuesday", "monday"]
     client.close()
 
 

@@ -19,6 +19,7 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
+from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import InvalidPath, NotFound, Refused, Unavailable
 from p2pmods.go.gomod.h1 import hash1, hash_go_mod
@@ -29,6 +30,7 @@ from p2pmods.sources.upstream.errors import NotOnAnyProxy, StepFailures, Unreach
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.env import go_environment, read_git_http_config
@@ -234,10 +236,11 @@ async def test_module_that_needs_a_newer_go_reports_the_version(vcs: VersionCont
 
 # A fake `go` command for Go 1.99, which writes a recognizable zip.
 NEWER = f"""#!{sys.executable}
-import os
+import os, sys
 print(end='{{}}')
-file = os.environ['GOMODCACHE'] + '/cache/download/{WIDGET}/@v/v1.5.0.zip'
-open(file, 'w').write('PK of 1.99')
+if '@' in sys.argv[-1]:
+    file = os.environ['GOMODCACHE'] + '/cache/download/' + sys.argv[-1].replace('@', '/@v/') + '.zip'
+    open(file, 'w').write('PK of 1.99')
 """
 TOOLCHAIN = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.linux-amd64")
 
@@ -266,9 +269,9 @@ async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
 @pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform != "linux" or platform.machine() != "x86_64", reason="needs linux/amd64")
-@pytest.mark.parametrize("setting", ["auto", "local"])
-async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
-    temp: Path, host: GitHost, setting: str
+@pytest.mark.parametrize(("setting", "is_local_go"), [("auto", False), ("auto", True), ("local", True)])
+async def test_toolchain_is_unpacked_once_if_gotoolchain_allows(
+    temp: Path, host: GitHost, tmp_path: Path, setting: str, is_local_go: bool
 ) -> None:
     files = {"bin/go": NEWER.encode(), "bin/gofmt": b"", "pkg/tool/linux_amd64/any": b"", "lib/any": b""}
     log, archive = ForkableLog(), make_module_zip(TOOLCHAIN, files)
@@ -276,16 +279,31 @@ async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
     log.add(TOOLCHAIN, h1, None)
     node = FakeUpstream(sumdb=log.respond)
     node.add(TOOLCHAIN, archive)
-    newer, settings = commit_newer(host), {"GOTOOLCHAIN": setting, "GOSUMDB": log.verifier_key}
+    modules = [ModuleVersion(f"{WIDGET}{number}", "v1.0.0") for number in range(3)]
+    for module in modules:
+        host.commit(module.path, {"go.mod": f"module {module.path}\n\ngo 1.99\n"}, module.version)
+    cache = tmp_path / "cache"
+    settings = {
+        "GOTOOLCHAIN": setting,
+        "GOSUMDB": log.verifier_key,
+        "GOMODCACHE": str(cache),
+        "GOFLAGS": "-modcacherw",
+    }
+    environ = {**host.extra_env, "PATH": os.environ["PATH"], "HOME": str(tmp_path)}
+    client_env = ClientEnvironment(environ, Patterns("*"), program=tmp_path / "go") if is_local_go else None
     async with node.running():
         vcs = make_vcs(temp, host.extra_env, settings=settings, node=node.url)
-        if setting == "local":
-            with pytest.raises(NeedsNewerGo):
-                await fetch(vcs, FileKind.ZIP, newer)
-            assert node.requests == []
-        else:
-            assert await fetch(vcs, FileKind.ZIP, newer) == b"PK of 1.99"
-            assert not any(WIDGET in path for path in node.requests)
+        with client_waits(client_env=client_env):
+            if setting == "local":
+                with pytest.raises(NeedsNewerGo):
+                    await fetch(vcs, FileKind.ZIP, modules[0])
+                assert node.requests == []
+            else:
+                zips = await gather({module: partial(fetch, vcs, FileKind.ZIP, module) for module in modules})
+                assert set(zips.values()) == {b"PK of 1.99"}
+                assert not any(WIDGET in path for path in node.requests)
+                (unpacked,) = tmp_path.rglob("toolchain@*/bin")
+                assert unpacked.is_relative_to(cache if is_local_go else temp)
         await vcs.aclose()
 
 
@@ -425,7 +443,16 @@ async def test_timeout_kills_the_process_tree_and_removes_the_checkout(tmp_path:
         await fetch(vcs, FileKind.MOD)
     for pid in map(int, pids.read_text().split()):
         await wait_exited(pid)
-    assert list(temp.iterdir()) == []
+    await wait_removed(vcs, temp)
+
+
+async def wait_removed(vcs: VersionControl, temp: Path) -> None:
+    """Wait until the background task has removed the checkouts, which no request waits for."""
+    assert any(temp.iterdir())
+    async with trio.open_nursery() as nursery:
+        await nursery.start(vcs.run)
+        await wait_until(lambda: not any(temp.iterdir()))
+        nursery.cancel_scope.cancel()
 
 
 async def wait_exited(pid: int) -> None:
@@ -467,7 +494,7 @@ async def test_canceled_request_removes_the_checkout(tmp_path: Path, temp: Path)
         nursery.start_soon(fetch, vcs, FileKind.MOD)
         await trio.to_thread.run_sync(started.read_bytes)
         nursery.cancel_scope.cancel()
-    assert list(temp.iterdir()) == []
+    await wait_removed(vcs, temp)
 
 
 @posix
@@ -476,7 +503,7 @@ async def test_endless_output_kills_the_command(tmp_path: Path, temp: Path) -> N
     vcs = make_vcs(temp, {}, go=go)
     with pytest.raises(Unavailable, match="output exceeds"):
         await vcs.versions(WIDGET)
-    assert list(temp.iterdir()) == []
+    await wait_removed(vcs, temp)
 
 
 @posix
@@ -624,7 +651,7 @@ async def test_checkouts_left_by_a_killed_node_are_removed(temp: Path) -> None:
 async def test_expired_checkouts_are_removed(host: GitHost, temp: Path) -> None:
     vcs = make_vcs(temp, host.extra_env, limits=VcsLimits(checkout_idle_timeout=0.0))
     await fetch(vcs, FileKind.MOD)
-    assert list(temp.iterdir()) == []
+    await wait_removed(vcs, temp)
 
 
 @pytest.mark.slow

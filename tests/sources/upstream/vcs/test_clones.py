@@ -6,8 +6,10 @@ import json
 import os
 import shutil
 from contextlib import suppress
+from io import BytesIO
 from random import Random
 from typing import TYPE_CHECKING
+from zipfile import ZipFile
 
 import psutil
 import pytest
@@ -41,6 +43,18 @@ V1 = ModuleVersion(LIB, "v1.0.0")
 @pytest.fixture
 def host(tmp_path: Path) -> MeteredHost:
     return MeteredHost(tmp_path / "host")
+
+
+@pytest.fixture(params=["script", "no script"])
+def _either_guard(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the test with the Git script, and without it as on Windows."""
+    if request.param == "no script":
+        monkeypatch.setattr("p2pmods.sources.upstream.vcs.client.wrap_git", lambda *_, **__: {})
+
+
+def nodes_clone(host: MeteredHost) -> Path:
+    (clone,) = host.root.parent.glob("clones/*/*/")
+    return clone
 
 
 async def resolve(vcs: VersionControl, query: str) -> str:
@@ -80,9 +94,8 @@ async def test_the_history_is_sent_only_once(host: MeteredHost, seed: int) -> No
     assert len(host.take_sent()) < 400_000
 
 
-async def clone_state(environ: dict[str, str]) -> bytes:
-    """Return the commits, branches and tags of a machine's clone. They decide which pseudo-versions `go` chooses."""
-    (clone,) = await trio.Path(environ["GOMODCACHE"]).glob("cache/vcs/*/")
+async def clone_state(clone: Path) -> bytes:
+    """Return the commits, branches and tags of a clone. They decide which pseudo-versions `go` chooses."""
     script = "git rev-list --all | sort; git for-each-ref refs/heads refs/tags"
     return (await trio.run_process(["sh", "-c", script], cwd=clone, capture_stdout=True)).stdout
 
@@ -104,17 +117,19 @@ async def test_fetches_leave_the_same_clone_as_go_alone_for_fewer_bytes(host: Me
         with command(ada):
             assert await resolve(vcs, query) == expected.split()[1]
         saved -= len(host.take_sent())
-        assert await clone_state(ada) == await clone_state(twin)
+        (twins_clone,) = host.root.parent.glob("twin/_mod/cache/vcs/*/")
+        assert await clone_state(nodes_clone(host)) == await clone_state(twins_clone)
     assert saved > 0
 
 
 @with_git
 async def test_an_interrupted_fetch_is_completed(host: MeteredHost) -> None:
     ada = host.machine("ada")
-    await go(ada, "list", "-m", str(V1))
+    with command(ada):
+        await resolve(make_vcs(host), V1.version)
     host.commit(LIB, {"n": "1"})
     host.commit(LIB, {"n": "2"}, "v1.1.0")
-    (clone,) = await trio.Path(ada["GOMODCACHE"]).glob("cache/vcs/*/")
+    clone = trio.Path(nodes_clone(host))
     commit = await trio.run_process(["git", "cat-file", "commit", "HEAD"], cwd=host.repository, capture_stdout=True)
     await trio.run_process(["git", "hash-object", "-t", "commit", "-w", "--stdin"], cwd=clone, stdin=commit.stdout)
     with command(ada):
@@ -174,7 +189,8 @@ async def test_runs_that_wait_for_a_listing_share_its_failure(host: MeteredHost,
     if not has_flock:
         (host.root / "flock").write_text("#!/bin/sh\nexit 127")
         (host.root / "flock").chmod(0o700)
-    await go(ada, "list", "-m", str(V1))
+    with command(ada):
+        await resolve(make_vcs(host), V1.version)
     (host.root / "ssh").write_text('echo >>"$SENT"; until [ -f "$SENT.end" ]; do sleep 0.05; done; exit 255')
     host.take_sent()
 
@@ -227,26 +243,85 @@ async def test_an_environment_of_many_commands_sees_each_new_tag(host: MeteredHo
 @pytest.mark.parametrize("damage", ["shallow.lock", "refs/heads/main.lock", "config", "HEAD"])
 async def test_the_work_of_a_killed_git_is_undone(host: MeteredHost, damage: str) -> None:
     ada = host.machine("ada")
-    await go(ada, "list", "-m", str(V1))
-    (clone,) = await trio.Path(ada["GOMODCACHE"]).glob("cache/vcs/*/")
+    with command(ada):
+        await resolve(make_vcs(host), V1.version)
+    clone = trio.Path(nodes_clone(host))
     await ((clone / damage).unlink() if damage == "HEAD" else (clone / damage).write_text(""))
     host.commit(LIB, {"new": ""})
     with command(ada):
         version = await resolve(make_vcs(host), "main")
     host.take_sent()
-    assert await go(ada, "list", "-m", f"{LIB}@main") == f"{LIB} {version}\n"
+    with command(ada):
+        assert await resolve(make_vcs(host), "main") == version
     assert b"PACK" not in host.take_sent()
 
 
 @with_git
-async def test_cleaning_the_module_cache_during_a_run_does_not_change_a_file(host: MeteredHost) -> None:
+async def test_removing_the_clones_during_a_run_does_not_change_a_file(host: MeteredHost) -> None:
     """`go` succeeds with an invented go.mod if the clone disappears just before it reads the real one."""
     ada = host.machine("ada", PATH=f"{host.root}:{os.environ['PATH']}")
-    clean = f"(cd / && GOMODCACHE={ada['GOMODCACHE']} go clean -modcache)"
+    clean = f"rm -rf {host.root.parent}/clones/*"
     (host.root / "git").write_text(f'#!/bin/sh\n[ "$1" = cat-file ] && {clean}\nexec {shutil.which("git")} "$@"\n')
     (host.root / "git").chmod(0o700)
     with command(ada):
         assert await fetch(make_vcs(host), FileKind.MOD, V1) == (host.repository / "go.mod").read_bytes()
+
+
+@with_git
+@pytest.mark.usefixtures("_either_guard")
+@pytest.mark.parametrize("seed", seeds(1))
+async def test_a_command_gets_what_the_host_has_now(host: MeteredHost, seed: int) -> None:
+    """Between commands, tags move or disappear, and the clone loses a file."""
+    rng, vcs, ada = Random(seed), make_vcs(host), host.machine("ada")
+    changes = ["move", "delete", "lose go.mod", "lose p/p.go"]
+    for number, change in enumerate(rng.sample(changes, len(changes)), 1):
+        module = ModuleVersion(LIB, f"v1.{number}.0")
+        files = {"go.mod": f"module {LIB} // {number}\n", "p/p.go": f"package p // {number}\n"}
+        host.commit(LIB, files)
+        git(host.repository, "tag", *rng.choice([(), ("-m", "note")]), module.version)
+        with command(ada):
+            await resolve(vcs, rng.choice(["main", "latest"]))
+        if change == "delete":
+            git(host.repository, "tag", "-d", module.version)
+            with command(ada), pytest.raises(NotFound):
+                await fetch(vcs, rng.choice(list(FileKind)), module)
+            continue
+        if change == "move":
+            files["go.mod"] += "// moved\n"
+            host.commit(LIB, files)
+            git(host.repository, "tag", "-f", module.version)
+        else:
+            await lose_object(nodes_clone(host), f"{module.version}:{change.split()[1]}")
+        with command(ada):
+            assert (await fetch(vcs, FileKind.MOD, module)).decode() == files["go.mod"], change
+            archive = ZipFile(BytesIO(await fetch(vcs, FileKind.ZIP, module)))
+        assert {name: archive.read(f"{module}/{name}").decode() for name in files} == files, change
+        await trio.run_process(["git", "fsck", "--no-dangling"], cwd=nodes_clone(host))
+    assert not await trio.Path(ada["GOMODCACHE"]).exists(), "the user's own clones are not touched"
+
+
+async def lose_object(clone: Path, name: str) -> None:
+    script = """
+        hash=$(git rev-parse "$0") && mv objects/pack old && mkdir objects/pack
+        for pack in old/*.pack; do git unpack-objects -q <"$pack"; done
+        rm -rf old && rm -f "objects/$(echo "$hash" | sed 's,..,&/,')"
+    """
+    await trio.run_process(["sh", "-ec", script, name], cwd=clone)
+
+
+@with_git
+@pytest.mark.usefixtures("_either_guard")
+async def test_a_tag_that_the_host_cannot_confirm_is_served_but_not_kept(host: MeteredHost, world: World) -> None:
+    api = ModuleVersion(f"{LIB}/api", "v1.0.0")
+    async with world.node(private=LIB) as node:
+        ada = host.machine("ada", GOPROXY=str(node.http.base_url), GONOPROXY="none")
+        await go(ada, "mod", "download", str(V1))
+        host.commit(LIB, {"api/fixed": ""})
+        git(host.repository, "tag", "-f", "api/v1.0.0")
+        await go({**ada, "GIT_SSH_COMMAND": "echo 'ssh: Connection refused' >&2; false"}, "mod", "download", str(api))
+        await go(ada, "clean", "-modcache")
+        downloaded = json.loads(await go(ada, "mod", "download", "-json", str(api)))
+    assert await trio.Path(downloaded["Dir"], "fixed").exists()
 
 
 @with_git
@@ -313,7 +388,7 @@ async def test_a_server_evicts_a_clone_that_exceeds_its_limit(host: MeteredHost,
     await resolve(vcs, "main")
     async with trio.open_nursery() as nursery:
         await nursery.start(vcs.run)
-        await wait_until(lambda: not any((tmp_path / "clones" / "credentials").iterdir()))
+        await wait_until(lambda: not any((tmp_path / "clones").iterdir()))
         nursery.cancel_scope.cancel()
 
 

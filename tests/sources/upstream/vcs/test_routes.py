@@ -64,6 +64,7 @@ async def open_vcs(tmp_path: Path) -> AsyncIterator[tuple[VersionControl, ProxyC
         limits=VcsLimits(),
         environ={},
         host_checker=client.host_checker,
+        clones=tmp_path / "clones",
     )
     with trio.fail_after(60):
         yield vcs, client
@@ -112,9 +113,9 @@ async def test_run_that_waits_for_the_lock_of_a_clone_has_the_same_deadline(tmp_
         async with open_vcs(tmp_path) as (vcs, _), trio.open_nursery() as nursery:
             with client_waits(client_env=patient):
                 nursery.start_soon(vcs.versions, LIB)
-            await trio.lowlevel.wait_readable(silent)
-            with client_waits(client_env=hurried), fail_fast(), pytest.raises(Unresponsive):
-                await vcs.versions(LIB)
+                await trio.lowlevel.wait_readable(silent)
+                with client_waits(client_env=hurried), fail_fast(), pytest.raises(Unresponsive):
+                    await vcs.versions(LIB)
             nursery.cancel_scope.cancel()
 
 
@@ -220,8 +221,8 @@ async def test_host_that_has_accepted_the_connection_may_take_its_time(
         async with open_vcs(tmp_path) as (vcs, _), trio.open_nursery() as nursery:
             with client_waits(client_env=env), fail_fast(5):
                 nursery.start_soon(vcs.versions, LIB)
-            await trio.lowlevel.wait_readable(slow)
-            seen.clear()
-            await wait_until(lambda: len(seen) > 2, timeout=30)
+                await trio.lowlevel.wait_readable(slow)
+                seen.clear()
+                await wait_until(lambda: len(seen) > 2, timeout=30)
             assert seen[-1] == set()
             nursery.cancel_scope.cancel()
