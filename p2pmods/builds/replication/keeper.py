@@ -187,6 +187,8 @@ class Keeper:
         async with open_tasks() as tasks:
             for _ in range(self._limits.max_own_in_flight):
                 tasks.start_soon(work)
+        if self._allowance:  # The next allowances must count these files, and the inventory sees only the store.
+            await self._fetcher.wait_committed()
 
     def _wishes(self) -> object:
         return self._projects.version, self._extras.used_files.version, self._toolchains(), self._overruled_count
