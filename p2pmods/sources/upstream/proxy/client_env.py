@@ -88,10 +88,6 @@ class ClientEnvironment:
         """Whether this is a `go` command that goes on to `direct` if the node does not find a module."""
         return self.is_go and "direct" in re.split(r"[\s,|]+", self._settings.get("GOPROXY"))
 
-    def needs_no_record(self, path: str) -> bool:
-        """Return whether `go` alone could use module `path` although the checksum database cannot reach its host."""
-        return self.applies_to(path) or self.is_listed(path) or self._settings.get("GOSUMDB") == "off"
-
     @cached_property
     def _settings(self) -> GoSettings:
         return GoSettings(self.environ)
@@ -131,11 +127,13 @@ def current_client_env() -> ClientEnvironment | None:
 def vcs_env_for(path: str) -> ClientEnvironment | None:
     """Return the environment in which to run version control for module `path`, or None for the node's own.
 
-    A prefetch uses the client's login only for a module that its go.sum lists.
+    Only a request by an identified `go` command shows that `go` alone would use the login. A prefetch or another
+    program gets it only for a module in go.sum.
     """
     if (private := client_env_for(path)) is not None:
         return private
     client_env = current_client_env()
     if client_env is None or client_env.runs_vcs_itself:
         return None
-    return client_env if has_waiting_client() or client_env.is_listed(path) else None
+    is_requested_by_go = client_env.is_go and has_waiting_client()
+    return client_env if is_requested_by_go or client_env.is_listed(path) else None

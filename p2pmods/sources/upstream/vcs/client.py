@@ -194,7 +194,7 @@ class VersionControl:
     async def versions(self, path: str) -> bytes:
         """Return the body of `@v/list`, including retracted versions."""
         output: dict[str, Any] = {}
-        if not _is_guarded(path, vcs_env_for(path)) or self._host_guard.is_exempt(path):
+        if vcs_env_for(path) is not None or self._host_guard.is_exempt(path):
             output = await self._go_list(path, "-versions", "-retracted", path)
         if not output.get("Versions"):
             # This fetches a commit, but it tells a package from a module, and names the repository for the guard.
@@ -299,12 +299,12 @@ class VersionControl:
         check_path(path)
         client_env = vcs_env_for(path)
         started = trio.current_time()
-        if client_env is None and self._go is None:
-            raise UpstreamUnavailable(SOURCE, _NO_GO)
-        if _is_guarded(path, client_env):
+        if client_env is None:
+            if self._go is None:
+                raise UpstreamUnavailable(SOURCE, _NO_GO)
             self._check_reachable(self._reachability, path)
             await self._run_checked(path, partial(self._host_guard.check, path))
-        if client_env is not None and client_env.reachability.begin_attempt(path, now=started):
+        elif client_env.reachability.begin_attempt(path, now=started):
             raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
         owner = 0 if client_env is None else client_env.number
 
@@ -605,17 +605,12 @@ class VersionControl:
                 text, directory, "" if has_login else self._host_guard.login_advice(checkout.path, private)
             )
         origin = _parse_json(result.stdout).get("Origin")
-        if _is_guarded(checkout.path, client_env) and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
+        if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
             try:
                 await self._host_guard.check_url(origin["URL"], checkout.path)
             except UpstreamFailed:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
-
-
-def _is_guarded(path: str, client_env: ClientEnvironment | None) -> bool:
-    """Return whether `InternalHostGuard` decides which hosts may be contacted for module `path`."""
-    return client_env is None or not client_env.needs_no_record(path)
 
 
 def _inspect_clones(clones: Path, checkout: Checkout, result: Completed | None) -> bool:

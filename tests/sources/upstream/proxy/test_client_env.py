@@ -81,7 +81,7 @@ async def test_other_modules_use_the_client_environment_only_in_place_of_direct(
 
 
 @posix
-async def test_an_internal_host_is_contacted_only_for_a_module_that_go_sum_lists(vcs: VersionControl) -> None:
+async def test_a_program_other_than_go_gets_the_login_only_for_a_module_in_go_sum(vcs: VersionControl) -> None:
     environ = {"PATH": os.environ["PATH"], "GOENV": "off"}
     with client_waits(client_env=ClientEnvironment(environ, Patterns(), is_listed="10.0.0.1/listed".__eq__)):
         assert await vcs.versions("10.0.0.1/listed")
