@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.catalog import LARGE_SIZE, VERSIONS
+from simulations.lab.day.catalog import LARGE_SIZE, VERSIONS, Package
 from simulations.lab.day.company import GITHUB_HTTPS, PARTNER, ROUTES, SELF_HOSTED_HTTPS, SSH_ROUTES, UNLISTED
 from simulations.lab.day.library import Library
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Server, Trouble
@@ -92,6 +92,7 @@ class Mishaps:
         user, other = self._day.project("untagged", library.path), self._day.project("other")
         self._run(Job(user, f"go get {library.path}@latest"))
         library.git("tag", "-d", _SECOND)
+        self._day.team_only.append(Package(library.path, [_SECOND]))
         self._day.note("the Git host", f"has lost the tag {_SECOND}")
         latest = _get_copy(other, library, "latest", _FIRST)
         self._run_shuffled([latest, _get_copy(user, library, _SECOND, _SECOND)])
@@ -103,6 +104,7 @@ class Mishaps:
         project = self._day.project("deleted", library.path)
         self._run(Job(project, f"go get {library.path}@latest"))
         library.delete()
+        self._day.team_only.append(Package(library.path, [_FIRST]))
         self._day.note("the Git host", f"has lost {library.path}")
         jobs = [_get_copy(project, library, query, _FIRST) for query in ("latest", _FIRST)]
         self._run_shuffled([*jobs, Job(project, f"go get {library.path}@{_SECOND}")])
@@ -126,11 +128,10 @@ class Mishaps:
         """
         newer = self._catalog.newer_go_line
         library = self._library(route)
-        update = Job(self._day.project("newer", go_line=newer), f"go get {library.path}@latest")
-        self._run(update)
+        project = self._day.project("newer", go_line=newer)
+        self._run(Job(project, f"go get {library.path}@latest"))
         library.release(_SECOND)
-        self._day.note("the Git host", f"has {library.path}@{_SECOND}")
-        self._run(update)
+        self._run(Job(project, f"go get {library.path}@{_SECOND}"))
         upgraded = self._day.project("upgraded", library.path)
         self._run(Job(upgraded, "go mod tidy"))
         library.release(_THIRD, newer)

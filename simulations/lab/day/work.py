@@ -63,7 +63,8 @@ class Workday:
 
     `runs` has the commands that must work later, and `builds` the command with which each member last built each of
     its directories. Neither depends on any output of p2pmods. A command that fails raises BenchFailed.
-    `comparisons` has every `go` command of the member that has a twin.
+    `comparisons` has every `go` command of the member that has a twin. `team_only` has the modules in
+    use that no host has, each with the version that the team has a copy of.
     """
 
     def __init__(self, site: Site, catalog: Catalog, rng: random.Random, *, has_vpn: bool) -> None:
@@ -71,6 +72,7 @@ class Workday:
         self.runs: list[Run] = []
         self.builds: dict[Workstation, dict[Path, str]] = {member: {} for member in site.members}
         self.comparisons: list[Comparison] = []
+        self.team_only: list[Package] = []
         self.ci_value = ""
         self.build_line = catalog.build
         self._site = site
@@ -238,6 +240,7 @@ class Workday:
         self.note(member.name, f"p2pmods publish {VERSIONS[0]} {directory.name}")
         member.p2pmods("publish", VERSIONS[0], str(directory))
         self._published.append((member, package))
+        self.team_only.append(package)
         line = f"go mod download {package.path}@{VERSIONS[0]}"
         self._record(member, self._directory(member, "empty"), "published", line)
 
@@ -367,13 +370,10 @@ class Workday:
         if machine in self._site.members:
             self.runs.append(Run(Command(kind, line, self.snapshot(directory)), machine, len(self.history) + 1))
         if machine is self._site.twinned:
-            self._succeed_beside_twin(Job(directory, line, promise=Promise(self._published_imports(directory))))
+            copies = {package.path: package.versions[0] for package in _imports_among(self.team_only, directory)}
+            self._succeed_beside_twin(Job(directory, line, promise=Promise(copies)))
         else:
             self._shell(machine, directory, line)
-
-    def _published_imports(self, directory: Path) -> dict[str, str]:
-        published = [package for _, package in self._published]
-        return {package.path: package.versions[0] for package in _imports_among(published, directory)}
 
     def _succeed_beside_twin(self, job: Job) -> None:
         outcome = self.compare([job]).pairs[0].member
