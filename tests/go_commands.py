@@ -58,7 +58,9 @@ async def go(node, directory, line, *, program=("go",), check=True, **extra_env)
     """Run the `go` command in `directory`, with a separate module cache for each directory."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
     env |= {"GOPROXY": node.node.url, "GOMODCACHE": f"{directory}-cache", "GOFLAGS": "-modcacherw", "GOENV": "off"}
-    env |= {"GOSUMDB": "off", "GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **extra_env}
+    sumdb = node.node.config.sumdb
+    env |= {"GOSUMDB": sumdb.verifier_key if sumdb else "off", "GOPATH": f"{directory}-gopath"}
+    env |= {"GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **extra_env}
     command = [*program, *line.split()]
     result = await trio.run_process(
         command, env=env, cwd=directory, capture_stdout=True, capture_stderr=True, check=False

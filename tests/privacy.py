@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.privacy import Route
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.patterns import Patterns
@@ -11,6 +14,7 @@ class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 
     state = ()
+    unchecked = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)
@@ -20,6 +24,11 @@ class FixedPrivacy:
         return not self.private.matches(path)
 
     counts_as_public = may_ask_proxy = may_ask_sumdb = may_tell_peers
+
+    def is_unchecked(self, path: str) -> bool:
+        return False
+
+    is_newly_unchecked = is_unchecked
 
     def upstream(self):
         return self._steps

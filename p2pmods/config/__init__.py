@@ -5,7 +5,8 @@ and config.toml, in that order of precedence. `values.py` parses them, and `load
 and defaults to build the `Config`.
 
 `privacy.py` decides which module paths are private. It builds on `private_lists.py` and `pattern_normalization.py`,
-and for paths shared within a team on `team_paths.py` and `team_patterns.py`.
+and for paths shared within a team on `team_paths.py` and `team_patterns.py`. `unchecked_paths.py` has the paths that
+were used with GOSUMDB=off.
 
 `network_policy.py` decides what the node may use the network for.
 

@@ -13,7 +13,15 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.broken_files import tolerate, unreported_problems
 from p2pmods.config.go_upstream import GoUpstream
-from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env, shell_lists
+from p2pmods.config.private_lists import (
+    GO_NAMES,
+    KEYS,
+    PrivateLists,
+    go_env_problems,
+    lists_from_go_env,
+    shell_lists,
+    sumdb_mark,
+)
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
@@ -75,13 +83,16 @@ def load_config(
 def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[PrivateLists, ...]:
     """Return the private patterns of a command with these flags and environment, to send to the node that it uses.
 
-    They consist of the command's own settings, plus GOPRIVATE, GONOPROXY and GONOSUMDB from its environment. This
-    does not run the `go` command. Raises UsageError for a pattern that can match nothing.
+    They consist of the command's own settings, plus GOPRIVATE, GONOPROXY and GONOSUMDB from its environment, and the
+    mark for GOSUMDB=off. This does not run the `go` command.
+
+    Raises UsageError for a pattern that can match nothing.
     """
     given, notices = collect(flags, environ)
     settings = _Loader(given, environ, lambda: None, notices).private_lists()
-    shell = shell_lists(environ, GoSettings(environ).current()[0])
-    return tuple(lists for lists in dict.fromkeys((settings, shell)) if lists)
+    go = GoSettings(environ).current()[0]
+    shell = shell_lists(environ, go)
+    return (*filter(None, dict.fromkeys((settings, shell))), *sumdb_mark(go))
 
 
 def load_offline(flags: Mapping[str, object], environ: Mapping[str, str]) -> bool:

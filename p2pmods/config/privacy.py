@@ -21,6 +21,11 @@ patterns and the node's own decide whether the request is forwarded, as `go` alo
 on its own initiative, namely asking peers and looking up checksums, still respects the other commands' patterns,
 except those such as `*`. Nor does GONOSUMDB=* hide a module that is verified, or that a proxy has served as public.
 
+GOSUMDB=off makes no path private, but *unchecked*: it is kept from the checksum database, and from peers, which
+would look it up. That applies to the work for a command or a project that has the setting, and to all other work
+while Go's own settings have it. The paths that such work uses stay unchecked; see `unchecked_paths.py`. Toolchains
+and paths that have a verified version are exempt, because the database knows them.
+
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
 
@@ -40,10 +45,20 @@ from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.go_upstream import GoUpstream
 from p2pmods.config.pattern_normalization import EMPTY_VALUES
-from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, go_env_problems, lists_from_go_env
+from p2pmods.config.private_lists import (
+    EVERYTHING,
+    KEYS,
+    SUMDB_OFF_MARK,
+    PrivateLists,
+    go_env_problems,
+    has_sumdb_mark,
+    lists_from_go_env,
+    sumdb_mark,
+)
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.unchecked_paths import UncheckedPaths
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -105,6 +120,7 @@ class PrivacyDecision(NamedTuple):
     project_lists: Sequence[PrivateLists] = ()
     sharing_key: object = None  # where a command may send the path, if that differs from other clients
     is_allowed: bool = True  # see `Privacy.for_project`
+    is_sumdb_off: bool | None = None  # whether the command or project has GOSUMDB=off; None leaves it to the node
 
 
 _NO_PATTERNS: Final = PrivacyDecision()
@@ -116,6 +132,7 @@ class _Reading(NamedTuple):
     readings: Sequence[GoValues]
     lists: tuple[PrivateLists, ...]  # the current ones first
     upstream: UpstreamChoice
+    is_sumdb_off: bool
 
 
 class Privacy:
@@ -147,6 +164,8 @@ class Privacy:
             self._from_go, (key for key in KEYS if config.origins[key] == "private")
         )
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
+        self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
+        self.unchecked = UncheckedPaths(config.data)
         self._file = config.data / FILE_NAME
         self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)
         self._damage: BrokenFile | None = None
@@ -174,14 +193,25 @@ class Privacy:
     def serving(self, path: str, client_lists: Sequence[PrivateLists] | None) -> AbstractContextManager[None]:
         """Return a context in which the node serves a request for `path` by a command that has `client_lists`.
 
-        It changes the answers only for `path` and its prefixes, and not at all if the lists are unknown (None).
+        It changes the answers only for `path` and its prefixes. A client whose lists are unknown (None) only gets
+        GOSUMDB=off if a running command has it, because it may be that command.
         """
-        if client_lists is None:
+        is_sumdb_off = has_sumdb_mark(self._sessions() if client_lists is None else client_lists)
+        if client_lists is None and not is_sumdb_off:
             return nullcontext()
-        decision = PrivacyDecision(path, client_lists)
+        decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off)
         if any(lists.hides(path) for lists in self._remembered):
             decision = decision._replace(sharing_key=self._changed_answers(decision))
+        if is_sumdb_off != self._is_sumdb_off(_NO_PATTERNS):
+            decision = decision._replace(sharing_key=(decision.sharing_key, is_sumdb_off))
         return _applying(decision)
+
+    def prefetching(self, path: str) -> AbstractContextManager[None]:
+        """Return a context that extends GOSUMDB=off to `path`, if the command that is being served has it."""
+        decision = current_decision()
+        if not decision.is_sumdb_off:
+            return nullcontext()
+        return _applying(PrivacyDecision(path, sharing_key=decision.sharing_key, is_sumdb_off=True))
 
     def for_project(self, project_lists: Iterable[PrivateLists], path: str) -> PrivacyDecision:
         """Return the decision for background work on `path` on behalf of a project that has `project_lists`.
@@ -189,10 +219,10 @@ class Privacy:
         A command in another project may have overruled those lists. The work is then not allowed, because the node
         would later verify and share the downloaded files as public ones.
         """
-        hiding = tuple(lists for lists in project_lists if lists.hides(path))
+        hiding = tuple(lists for lists in project_lists if lists == SUMDB_OFF_MARK or lists.hides(path))
         if not hiding:
             return _NO_PATTERNS
-        decision = PrivacyDecision(path, project_lists=hiding)
+        decision = PrivacyDecision(path, project_lists=hiding, is_sumdb_off=has_sumdb_mark(hiding) or None)
         return decision._replace(is_allowed=self._changed_answers(decision) is None)
 
     def counts_as_public(self, path: str) -> bool:
@@ -205,10 +235,11 @@ class Privacy:
         return not self._hides(chain(decision.project_lists, commands), path)
 
     def may_tell_peers(self, path: str) -> bool:
-        """Return whether `path` counts as public and no team's policy hides it, so that anyone may learn it.
+        """Return whether anyone may learn `path`. If not, the team that shares it still may; see `owner`."""
+        return self.may_prefetch(path) and not self.is_unchecked(path)
 
-        If not, the team that shares the path may still learn it; see `owner`.
-        """
+    def may_prefetch(self, path: str) -> bool:
+        """Return whether `path` counts as public for all commands, and no team's policy hides it."""
         client_lists = chain(_decision_for(path).project_lists, self._client_lists_for(path))
         return not self._hides(client_lists, path) and not self.shared.is_proposed(path)
 
@@ -244,6 +275,10 @@ class Privacy:
         """Return whether `path` may be sent to the checksum database. `go` looks up a toolchain in any case."""
         if any(lists.no_sumdb.matches(path) for lists in _decision_for(path).project_lists):
             return False
+        return self.may_forward_remote_lookup(path) and not self.is_unchecked(path)
+
+    def may_forward_remote_lookup(self, path: str) -> bool:
+        """Return whether a remote client's lookup may be sent. The request shows that its GOSUMDB is not off."""
         return is_toolchain(path) or not self._is_listed("no_sumdb", path)
 
     def may_forward_lookup(self, path: str) -> bool:
@@ -288,6 +323,26 @@ class Privacy:
                 self._requested = set()
             self._requested.add(path)
 
+    def record_lookup(self, path: str) -> None:
+        """Record that the command being served needs a hash that its go.sum lacks, so that `go` would look it up."""
+        is_sumdb_on = _decision_for(path).is_sumdb_off is False
+        if is_sumdb_on and self.unchecked.matches(path) and self.may_forward_lookup(path):
+            self.unchecked.release([path])
+
+    def is_unchecked(self, path: str) -> bool:
+        """Return whether GOSUMDB=off keeps `path` from the checksum database and from peers."""
+        applies = self._is_sumdb_off(_decision_for(path)) or self.unchecked.matches(path)
+        return applies and not self._is_known_to_sumdb(path)
+
+    def is_newly_unchecked(self, path: str) -> bool:
+        """Return whether the calling task must pass `path` to `remember_unchecked` before it caches a file."""
+        is_new = self._is_sumdb_off(_decision_for(path)) and not self.unchecked.has(path)
+        return is_new and not self._is_known_to_sumdb(path)
+
+    def remember_unchecked(self, paths: Iterable[str]) -> None:
+        """Save paths that are used with GOSUMDB=off, so that later work does not look them up. Blocks."""
+        self.unchecked.add([path for path in set(paths) if not self._is_known_to_sumdb(path)])
+
     def record_download(self, path: str) -> None:
         """Record that a proxy has served a file of `path` for the request that the calling task handles."""
         if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
@@ -306,6 +361,7 @@ class Privacy:
 
     def remember(self, client_lists: Sequence[PrivateLists]) -> None:
         """Save the private lists of a running command, so that they outlive it and survive a restart. Blocks."""
+        client_lists = [lists for lists in client_lists if not has_sumdb_mark([lists])]
         with self._write_lock:
             self._move_to_end(client_lists)
             client_lists = [replace(lists, goproxy="") for lists in client_lists]
@@ -328,13 +384,14 @@ class Privacy:
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        return self._current_node_lists(), self._remembered, len(self._requested), self._revealed_count, self.shared
+        counts = len(self._requested), self._revealed_count, self.unchecked.version
+        return self._current_node_lists(), self._remembered, counts, self.shared, self._is_sumdb_off(_NO_PATTERNS)
 
     def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
-        readings, node_lists, upstream = self._current()
+        readings, node_lists, upstream, _ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
-        problems += [str(self._damage)] if self._damage else []
+        problems += [str(damage) for damage in (self._damage, self.unchecked.damage) if damage]
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
             problems.append(str(self._upstream.distrust_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)
@@ -353,6 +410,16 @@ class Privacy:
         with _applying(decision):
             answers = tuple(bool(question(decision.path)) for question in questions)
         return None if answers == without else answers
+
+    def _is_sumdb_off(self, decision: PrivacyDecision) -> bool:
+        if decision.is_sumdb_off is not None:
+            return decision.is_sumdb_off
+        return self._follows_gosumdb and self._current().is_sumdb_off
+
+    def _is_known_to_sumdb(self, path: str) -> bool:
+        with suppress(StoreError):
+            return is_toolchain(path) or self._is_verified(path)
+        return False
 
     def _hides(self, client_lists: Iterable[PrivateLists], path: str) -> bool:
         all_lists = chain(self._current_node_lists(), client_lists)
@@ -446,7 +513,7 @@ class Privacy:
         # `go env -w` empties the file before it writes it. That is no reason to switch to Go's default proxy.
         complete = next((values for values in readings if values.saved), readings[0])
         lists = (*map(self._merge_go_values, readings), *self._startup_lists)
-        return _Reading(readings, lists, self._upstream.choose(complete))
+        return _Reading(readings, lists, self._upstream.choose(complete), any(map(sumdb_mark, readings)))
 
     def _merge_go_values(self, values: GoValues) -> PrivateLists:
         go_lists = lists_from_go_env(values)

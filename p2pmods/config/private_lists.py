@@ -68,12 +68,29 @@ class PrivateLists:
 
 
 EVERYTHING: Final = PrivateLists(Patterns("*"), Patterns("*"), Patterns("*"))
+# Among the lists of a command or a project, this marks GOSUMDB=off. It matches no path, so older nodes ignore it.
+SUMDB_OFF_MARK: Final = PrivateLists(no_sumdb=Patterns("GOSUMDB=off"))
 
 
 @lru_cache(maxsize=4096)
 def _narrowed(patterns: Patterns) -> Patterns:
     items = f"{patterns.text},{patterns.also}".split(",")
     return Patterns(",".join(item for item in items if item and overbroad_pattern_error(item) is None))
+
+
+def sumdb_mark(settings: Mapping[str, str]) -> tuple[PrivateLists, ...]:
+    """Return the mark for GOSUMDB=off if Go's `settings` have that value, and otherwise nothing."""
+    return (SUMDB_OFF_MARK,) if settings.get("GOSUMDB", "").strip() == "off" else ()
+
+
+def has_sumdb_mark(private: Iterable[PrivateLists]) -> bool:
+    """Return whether a command or a project with these lists has GOSUMDB=off."""
+    return any(lists.no_sumdb.text == SUMDB_OFF_MARK.no_sumdb.text for lists in private)
+
+
+def command_lists(settings: Mapping[str, str]) -> tuple[PrivateLists, ...]:
+    """Return all lists of a `go` command that has these effective settings."""
+    return (*filter(None, [lists_from_go_env(settings)]), *sumdb_mark(settings))
 
 
 def shell_lists(environ: Mapping[str, str], saved: Mapping[str, str]) -> PrivateLists:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.config.network_policy import Purpose
+from p2pmods.config.privacy import current_decision
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
 from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
 from p2pmods.proxy.fetch.cache_contents import CachedCopy, LocalFiles
@@ -197,7 +198,12 @@ def _build_prefetcher(
     may_prefetch = partial(core.network.may_download, Purpose.PREFETCH)
     preparations = [sources.upstream.connect_early]
     if (database := context.config.sumdb) is not None:
-        preparations.append(partial(sources.upstream.connect_to_sumdb, database.name, url=database.url))
+
+        async def connect_to_sumdb() -> None:
+            if not current_decision().is_sumdb_off:
+                await sources.upstream.connect_to_sumdb(database.name, url=database.url)
+
+        preparations.append(connect_to_sumdb)
     return Prefetcher(
         sources, fetcher, version_lists, preparations=preparations, privacy=core.privacy, may_fetch=may_prefetch
     )

@@ -17,7 +17,7 @@ from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
-from p2pmods.config.private_lists import PrivateLists, lists_from_go_env
+from p2pmods.config.private_lists import PrivateLists, command_lists, lists_from_go_env
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.go.gocmd.settings import GoSettings
@@ -322,3 +322,28 @@ def test_an_extended_gonoproxy_still_keeps_private_paths_from_proxies():
     lists = lists_from_go_env({"GOPRIVATE": "mine.example", "GONOPROXY": "p2pmods,extra.example"})
     paths = ("mine.example/a", "extra.example/a", "public.example/a")
     assert [lists.no_proxy.matches(path) for path in paths] == [True, True, False]
+
+
+def test_gosumdb_off_makes_nothing_private_and_spares_known_modules(environ):
+    off = command_lists({"GOSUMDB": "off"})
+    privacy = make_privacy(environ, sessions=lambda: off, is_verified="example.com/open".__eq__)
+    privacy.remember(off)
+    for path, parties in ((PATH, {"proxy"}), ("example.com/open", EVERYBODY), ("golang.org/toolchain", EVERYBODY)):
+        for lists in (off, None):
+            with privacy.serving(path, lists):
+                assert visible_to(privacy, path) == parties
+                assert privacy.counts_as_public(path)
+                assert not privacy.private.matches(path)
+                assert not privacy.private_for_client(off).matches(path)
+        assert privacy.for_project(off, path).is_allowed == (parties == EVERYBODY)
+        assert visible_to(privacy, path) == EVERYBODY
+
+
+@pytest.mark.parametrize("text", ["{", "{}", "[1]", '["../x"]'])
+def test_without_the_saved_unchecked_paths_only_what_go_looks_up_is_verified(environ, tmp_path, text):
+    (tmp_path / "unchecked.json").write_text(text)
+    privacy = make_privacy(environ)
+    assert "unchecked.json is damaged" in privacy.to_json()["problems"][0]
+    with privacy.serving("example.com/open", []):
+        privacy.record_lookup("example.com/open")
+    assert (visible_to(privacy), visible_to(privacy, "example.com/open")) == ({"proxy"}, EVERYBODY)

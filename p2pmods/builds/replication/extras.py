@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING
+
+from p2pmods.config.private_lists import SUMDB_OFF_MARK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,10 +43,18 @@ class Extras:
     ) -> dict[Need, PrivacyDecision]:
         """Return the files for the rest of the projects' repositories.
 
-        The patterns of all projects apply, because one repository can contain several of them.
+        The patterns of all projects apply, because one repository can contain several of them. GOSUMDB=off
+        covers every path, so it applies only within its own repository.
         """
         projects = self.projects.all()
-        private = {lists for project in projects for lists in project.settings.private}
-        decide = cache(partial(self.privacy.for_project, private))
-        needs = (need for project in projects if is_included(project.whole_location) for need in project.rest)
-        return {need: decision for need in needs if (decision := decide(need.path)).is_allowed}
+        private = frozenset(lists for project in projects for lists in project.settings.private)
+        without_mark = private - {SUMDB_OFF_MARK}
+        marked = {project.location.repository for project in projects if SUMDB_OFF_MARK in project.settings.private}
+        decide = cache(self.privacy.for_project)
+        found: dict[Need, PrivacyDecision] = {}
+        for project in projects:
+            lists = private if project.location.repository in marked else without_mark
+            for need in project.rest if is_included(project.whole_location) else ():
+                if (decision := decide(lists, need.path)).is_allowed:
+                    found[need] = decision
+        return found

@@ -48,7 +48,7 @@ from p2pmods.builds.sessions.client_process import (
 )
 from p2pmods.builds.sessions.session import Access, Session
 from p2pmods.builds.sessions.session_stats import SessionStats
-from p2pmods.config.private_lists import lists_from_go_env, shell_lists
+from p2pmods.config.private_lists import command_lists, has_sumdb_mark, shell_lists, sumdb_mark
 from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.intent import Intent
@@ -261,7 +261,7 @@ class GoSessions:
         obstacle, process = await search(self._processes.explain, endpoints)
         if process is not None and (private := await search(self._remember_patterns, process)):
             # A pattern such as `*` applies only while a running session has it, so register one for the patterns.
-            session = Session(is_running=partial(is_alive, process), private=(private,))
+            session = Session(is_running=partial(is_alive, process), private=private)
             self._registry.add(self._pattern_sessions.setdefault(process, session))
         if obstacle is None or is_launched:
             return None
@@ -272,11 +272,12 @@ class GoSessions:
             self.last_uninspected = {"at": time.time(), "cause": obstacle.value, "hint": obstacle_advice(obstacle)}
         return obstacle
 
-    def _remember_patterns(self, process: Process) -> PrivateLists:
+    def _remember_patterns(self, process: Process) -> tuple[PrivateLists, ...]:
         """Save and return the private patterns of a process whose other settings cannot be trusted. Blocks."""
-        if private := shell_lists(read_environment(process), self.saved_settings.current()[0]):
-            self._privacy.remember([private])
-        return private
+        environ = read_environment(process)
+        private = tuple(filter(None, [shell_lists(environ, self.saved_settings.current()[0])]))
+        self._privacy.remember(private)
+        return private + sumdb_mark(environ)
 
     async def _open(self, process: Process, run_session: Session | None, node: SocketAddress) -> Session | None:
         """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any.
@@ -327,6 +328,10 @@ class GoSessions:
             if files is not None and pins is not None:
                 session.pins, session.origin = pins, os.fsencode(files.sums[0]).decode(errors="replace")
                 plan.request_h1 = pins.request_h1
+                if has_sumdb_mark(session.private):
+                    await trio.to_thread.run_sync(self._privacy.remember_unchecked, (path for path, _ in pins.hashes))
+            has_no_go_sum = found is not None and (files is None or not files.sums)
+            session.has_all_pins = pins is not None or has_no_go_sum
             if self._used_files.is_recording:
                 session.location = await read(partial(locate, command.directory, [files])) or session.location
             if files is not None and session.upgrades is None:
@@ -378,7 +383,7 @@ class GoSessions:
                 settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
             session.has_environment = command.environment is not parent_environ
-            session.private += tuple(filter(None, [lists_from_go_env(settings)]))
+            session.private += command_lists(settings)
             # With `vcs_credentials`, the user has chosen the node's own credentials.
             if run_session is not None or not self._config.vcs_credentials:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
@@ -418,8 +423,10 @@ class GoSessions:
     def _record_build(self, command: GoCommand, program: Path) -> None:
         with suppress(P2pmodsError, OSError):
             if (files := command.find_files()) is not None:
-                private = tuple(filter(None, [lists_from_go_env(command.settings)]))
+                private = command_lists(command.settings)
                 self._privacy.remember(private)
+                if has_sumdb_mark(private):
+                    self._privacy.remember_unchecked(path for path, _ in read_sums(files.sums).hashes)
                 self._use_project(command, program, files, private, None)
 
     def _use_project(

@@ -26,6 +26,7 @@ from p2pmods.builds.projects.location import UNKNOWN, Location
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
+from p2pmods.go.gomod.module import FileKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -50,6 +51,7 @@ class Session:
     stats: SessionStats = field(default_factory=SessionStats)
     # The hashes in the command's go.sum, or None if it has none or it has not been read yet.
     pins: GoSum | None = None
+    has_all_pins: bool = False  # `pins` has been read, or there is no go.sum
     origin: str = ""  # the file name of `pins`, for messages and evidence
     directory: str = ""  # the real path of the directory in which an identified `go` command runs
     location: Location = UNKNOWN
@@ -131,6 +133,13 @@ class Access:
         """The client's private patterns, or None if the node does not know them."""
         session = self.session
         return session.private if session is not None and (session.has_environment or session.is_in_advance) else None
+
+    def lacks_hash(self, key: FileKey) -> bool:
+        """Return whether the file has a hash, and the client's go.sum is known not to list it."""
+        session = self.session
+        if session is None or not (session.has_all_pins or session.is_in_advance):
+            return False
+        return key.kind is not FileKind.INFO and session.listed_h1(key) is None
 
     @property
     def is_offline(self) -> bool:

@@ -23,6 +23,7 @@ from p2pmods.node.api.publishing import is_upload
 from p2pmods.node.api.routes import (
     CACHED_ONLY,
     BadRoute,
+    FileRoute,
     NodeRoute,
     SumdbRoute,
     describe_route,
@@ -197,6 +198,8 @@ class App:
                 self._privacy.serving(module_path(route), access.private),
                 searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
             ):
+                if isinstance(route, FileRoute) and access.lacks_hash(route.key):
+                    self._privacy.record_lookup(route.key.module.path)
                 return await self._module_proxy.respond(
                     route,
                     access,

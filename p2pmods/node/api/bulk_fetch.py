@@ -91,6 +91,8 @@ class BulkFetch:
             error_boundary("prefetch", file=str(key)) as boundary,
             self._privacy.serving(key.module.path, self._access.private),
         ):
+            if self._access.lacks_hash(key):
+                self._privacy.record_lookup(key.module.path)
             response = await self._module_proxy.respond(
                 FileRoute(key), self._access, cached_only=False, client="", target=f"/{key.url_path}"
             )

@@ -102,12 +102,13 @@ class SumdbApi:
         privacy = self._privacy
         if not access.is_remote:
             privacy.record_request(module.path)
-        is_allowed = privacy.may_ask_sumdb if access.is_remote else privacy.may_forward_lookup
+        is_allowed = privacy.may_forward_remote_lookup if access.is_remote else privacy.may_forward_lookup
         with privacy.serving(module.path, access.private):
             if not is_allowed(module.path):
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
             response = await sumdb.lookup(module)
+        privacy.unchecked.release([module.path])
         return _with_oldest_head(sumdb, response) if is_for_guest() else response
 
 

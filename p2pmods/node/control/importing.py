@@ -174,7 +174,9 @@ class Importer:
 
         async def import_one(module: ModuleVersion, keys: list[FileKey]) -> None:
             async with limiter:
-                with using_reserved_space():
+                with using_reserved_space(), self.privacy.serving(module.path, None):
+                    if self.privacy.is_newly_unchecked(module.path):
+                        await trio.to_thread.run_sync(self.privacy.remember_unchecked, [module.path])
                     results.extend(await self._import_module(job, log, module, keys))
 
         async with trio.open_nursery() as nursery:
@@ -235,6 +237,7 @@ class Importer:
         """Report whether this is a complete private version that only the user's trust can admit."""
         return (
             job.trusts_private
+            and not self.privacy.counts_as_public(module.path)
             and not self.privacy.may_ask_sumdb(module.path)
             and {FileKind.MOD, FileKind.ZIP} <= {key.kind for key in keys}
             and await self._signed_hash(job, FileKey(module, FileKind.ZIP)) is None

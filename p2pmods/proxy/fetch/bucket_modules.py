@@ -87,8 +87,8 @@ class BucketModules:
         self._had_last_file = False
 
     def covers(self, path: str) -> bool:
-        """Return whether the module is public, so that its path may be sent to the bucket."""
-        return self._privacy.counts_as_public(path)
+        """Return whether the module is public and can be verified, so that the bucket may be asked for it."""
+        return self._privacy.counts_as_public(path) and not self._privacy.is_unchecked(path)
 
     def is_promising(self, module: ModuleVersion) -> bool:
         """Return whether the bucket works and is not known to lack the version."""

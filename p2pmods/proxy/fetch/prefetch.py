@@ -21,6 +21,7 @@ from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, needed_while
 from p2pmods.base.errors import SourceError, StoreError
+from p2pmods.config.privacy import current_decision
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.fetch.prefetch_plan import (
@@ -91,8 +92,10 @@ class Prefetcher:
         self._limiter = trio.CapacityLimiter(2 * MAX_IN_FLIGHT)
         self._sessionless, self._sessionless_expiry = PrefetchPlan(), -math.inf
 
-    def sessionless_plan(self) -> PrefetchPlan:
-        """Return the plan that all clients without a session share."""
+    def sessionless_plan(self) -> PrefetchPlan | None:
+        """Return the plan that all clients without a session share, unless this one may have GOSUMDB=off."""
+        if current_decision().is_sumdb_off:
+            return None
         if trio.current_time() > self._sessionless_expiry or len(self._sessionless.requested) >= MAX_PLANNED:
             self._sessionless = PrefetchPlan()
             self._sessionless.expect(())
@@ -156,7 +159,7 @@ class Prefetcher:
         async def fetch() -> None:
             Waiters().attach_current_task()
             await self._prover.wait_idle()
-            if self._privacy.may_tell_peers(key.module.path) and await self._may_fetch():
+            if self._privacy.may_prefetch(key.module.path) and await self._may_fetch():
                 async with self._limiter:
                     with suppress(FetchFailed, StoreError):
                         await self._fetcher.get(FetchRequest(key, purpose=FetchPurpose.BACKGROUND))
@@ -169,7 +172,7 @@ class Prefetcher:
             self._nursery.start_soon(self._activate, plan)
 
     def _prepare(self, plan: PrefetchPlan, path: str) -> None:
-        if not plan.is_prepared and self._privacy.may_tell_peers(path):
+        if not plan.is_prepared and self._privacy.may_prefetch(path):
             plan.is_prepared = True
             for preparation in self._preparations if plan.intent.queries_versions else ():
                 self._nursery.start_soon(self._run_preparation, preparation)
@@ -230,7 +233,8 @@ class Prefetcher:
         wakeups = plan.wakeups
         try:
             async with self._limiter:
-                await self._prefetch(plan, job)
+                with self._privacy.prefetching(path_of(job)):
+                    await self._prefetch(plan, job)
         except Unresponsive:
             plan.refund(job, retry=True)
             if plan.wakeups == wakeups:
@@ -244,7 +248,7 @@ class Prefetcher:
     async def _prefetch(self, plan: PrefetchPlan, job: Job) -> None:
         """Raises Unresponsive and StoreError."""
         path = path_of(job)
-        is_allowed = plan.may_name(path) and self._privacy.may_tell_peers(path) and not is_toolchain(path)
+        is_allowed = plan.may_name(path) and self._privacy.may_prefetch(path) and not is_toolchain(path)
         if plan.is_stopped or job in plan.requested or not is_allowed:
             plan.refund(job)
         elif isinstance(job, Versions):

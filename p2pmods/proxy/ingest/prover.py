@@ -150,7 +150,11 @@ class Prover:
         A response waits only briefly for the proof, and not at all during a burst: the `go` command checks the file
         itself, and the queue verifies it soon afterward. It waits up to REQUIRED_PROOF_TIMEOUT for a toolchain, or if
         `is_required` says that the file cannot be served without a proof.
+
+        Every download passes here before it is cached, so this also keeps one with GOSUMDB=off out of the queue.
         """
+        if self._privacy.is_newly_unchecked(key.module.path):
+            await trio.to_thread.run_sync(self._privacy.remember_unchecked, [key.module.path])
         if not self.needs_proof(key):
             return []
         proof = self._sumdb.cached_proof(key.module)
@@ -322,13 +326,19 @@ class Prover:
             return
         token = trio.lowlevel.current_trio_token()
 
+        def wake_soon() -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(self.wake, idempotent=True)
+
         def on_rows_changed(keys: Iterable[FileKey]) -> None:
             self.module_cache_paths.on_rows_changed(keys)
             if self.module_cache_paths.withheld:  # These files may show that some of the paths are public.
-                with suppress(trio.RunFinishedError):
-                    token.run_sync_soon(self.wake, idempotent=True)
+                wake_soon()
 
-        with self._store.file_rows.on_change.subscribed(on_rows_changed):
+        with (
+            self._store.file_rows.on_change.subscribed(on_rows_changed),
+            self._privacy.unchecked.on_change.subscribed(wake_soon),
+        ):
             await self._run_rounds()
 
     async def _run_rounds(self) -> None:

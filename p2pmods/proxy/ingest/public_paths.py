@@ -8,6 +8,8 @@ that the node has never seen. Matching no pattern is not enough, so something mu
 - It was requested as a public module. A client's request puts a file into the store, and a peer's fetches a record.
 
 The first alone would cover little, because `go` stores no records while go.sum is complete.
+
+The first two also release a path that was used with GOSUMDB=off.
 """
 
 from __future__ import annotations
@@ -63,6 +65,8 @@ class PublicPaths:
             paths = self._store.file_rows.unproven_in_module_cache()
             candidates = set(filter(self._privacy.may_ask_sumdb, paths))
             unknown = {path for path in candidates - self.public if not (paths[path] or self._has_record(path))}
+            unchecked = self._privacy.unchecked.all()
+            unknown.update(path for path in unchecked if not self._has_record(path))
             # Earlier updates have searched all other go.mod files for the paths that they withheld.
             for module in changed if unknown <= self.withheld else self._store.file_rows.proven_mods():
                 if unknown:
@@ -72,6 +76,7 @@ class PublicPaths:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
+        self._privacy.unchecked.release(unchecked - unknown)
 
     def _has_record(self, path: str) -> bool:
         parent, _, name = escape_path(path).rpartition("/")

@@ -102,7 +102,7 @@ class Machine:
             shutil.copytree(template, module_cache)
             await self._look_up_records()
         elif not all((module_cache / str(module)).exists() for module in SOURCES):
-            await self.go("-C", str(self.home), "mod", "download", *map(str, SOURCES))
+            await self.go("mod", "download", *map(str, SOURCES))
             if is_new:
                 shutil.copytree(module_cache, template)
 
@@ -247,7 +247,8 @@ class Team:
         }.items():
             (home / "project" / file).write_text(text)
         env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
-        env |= {"GOENV": "off", "GOTOOLCHAIN": "local", "GOFLAGS": "-trimpath -modcacherw", "GOSUMDB": "off"}
+        env |= {"GOENV": "off", "GOTOOLCHAIN": "local", "GOFLAGS": "-trimpath -modcacherw"}
+        env["GOSUMDB"] = self.cluster.world.log.verifier_key
         env |= {"GOPROXY": client.node.url, "GOCACHE": str(home / "cache"), "GOPATH": str(home / "go")}
         if is_on:
             enable(client.node.config.data, trimpath=False)

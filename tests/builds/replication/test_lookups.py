@@ -65,9 +65,10 @@ async def test_tool_with_a_newer_release_runs_but_latest_does_not_downgrade(worl
         await wait_offered(node, replace(WIDGET, version="v1.3.0"), [FileKind.MOD])
     proxy = f"{node.node.url}/{await strict_token(node)}"
     directory = project(world, [])
+    settings = {"GOPROXY": proxy, "GONOSUMDB": "corp.example"}
 
-    await go(node, directory, f"install -n {module.path}/cmd/tool@{module.version}", GOPROXY=proxy)
-    latest = await go(node, directory, f"get {module.path}/sub@latest", GOPROXY=proxy, check=False)
+    await go(node, directory, f"install -n {module.path}/cmd/tool@{module.version}", **settings)
+    latest = await go(node, directory, f"get {module.path}/sub@latest", check=False, **settings)
     assert latest.returncode != 0
     assert f"`go get {module}`" in latest.stderr.decode()
 

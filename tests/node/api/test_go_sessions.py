@@ -80,7 +80,7 @@ async def test_prefetch_without_a_go_sum_predicts_exactly_what_go_mod_download_n
     require_concurrent_requests(world, ".info", 14)
     require_concurrent_requests(world, ".zip", 8)
     async with world.node() as node:
-        stderr = (await go(node, directory, "mod download -x")).stderr.decode()
+        stderr = (await go(node, directory, "mod download -x", GOSUMDB="off")).stderr.decode()
         requested = {line.partition(node.node.url)[2].partition(":")[0] for line in stderr.splitlines()}
         assert {path for path in world.upstream.requests if "/@v/" in path} == requested
 

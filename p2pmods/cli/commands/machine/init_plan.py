@@ -234,7 +234,7 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
     else:
         return None
     if not config.mesh or config.sumdb is None:
-        advice = "turn on the checksum database (GOSUMDB, or `sumdb`)"
+        advice = "turn on the checksum database (both GOSUMDB and `sumdb`)"
         if not config.mesh:
             advice = f"run `{suggest('config set mesh true')}`"
         raise UserError(

@@ -14,6 +14,7 @@ from p2pmods.base.concurrency.request_context import offline_command
 from p2pmods.base.errors import UserError
 from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.registry import BuildSettings, Needs
+from p2pmods.config.private_lists import has_sumdb_mark
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
@@ -48,6 +49,8 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
     client_env = _parse_client_env(body, private_paths, pins)
     if client_env is not None:
         private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
+    if pins is not None and has_sumdb_mark(private):
+        await trio.to_thread.run_sync(node.privacy.remember_unchecked, (path for path, _ in pins.hashes))
     if pins is not None and isinstance(body.get("project"), str):
         settings = BuildSettings(private, body.toolchain())
         mode = body.build_mode()

@@ -1,0 +1,111 @@
+"""The module paths that have been used with GOSUMDB=off, which are saved in DATA/unchecked.json.
+
+With `go` alone the checksum database never learns of such a path, not even from later commands, because they find its
+hashes in go.sum. The setting names no pattern, so the node remembers the paths themselves. All other modules are
+verified and shared as before.
+"""
+
+from __future__ import annotations
+
+import threading
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from p2pmods.base.errors import InvalidPath
+from p2pmods.base.system.state_files import BrokenFile, Invalid, read_json
+from p2pmods.base.util.listeners import Listeners
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.go.gomod.paths import check_path
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+FILE_NAME: Final = "unchecked.json"
+MAX_FILE_SIZE: Final = 64 << 20  # bytes
+MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
+_ALL: Final = frozenset("*")
+
+log = structlog.get_logger()
+
+
+class UncheckedPaths:
+    """A thread-safe set of paths. If the file has `damage`, it is left alone and every path counts as unchecked.
+
+    Whenever the set changes, so does `version`, and `on_change` is notified in the same thread.
+    """
+
+    def __init__(self, data: Path) -> None:
+        self._file = data / FILE_NAME
+        self._write_lock = threading.Lock()
+        self._paths = _ALL
+        self._released: set[str] = set()
+        self.version = 0
+        self.on_change: Listeners[[]] = Listeners()
+        self.damage: BrokenFile | None = None
+        hint = "repair it and restart the node; meanwhile a module is verified only once `go` looks it up"
+        try:
+            self._paths = read_json(self._file, MAX_FILE_SIZE, _parse, hint=hint) or frozenset()
+        except BrokenFile as error:
+            self.damage = error
+
+    def matches(self, path: str) -> bool:
+        """Return whether `path` is in the set, or is below a path that is and so would reveal it."""
+        if not self._paths or path in self._released:
+            return False
+        prefixes = set(accumulate(path.split("/"), "{}/{}".format))
+        return self._paths == _ALL or not self._paths.isdisjoint(prefixes - self._released)
+
+    def all(self) -> frozenset[str]:
+        """Return the paths that are known by name."""
+        return self._paths - self._released - _ALL
+
+    def has(self, path: str) -> bool:
+        """Return whether adding `path` would change nothing."""
+        return (self._paths == _ALL or path in self._paths) and path not in self._released
+
+    def add(self, paths: Iterable[str]) -> None:
+        """Add and save `paths`. Blocks."""
+        paths = list(filter(_is_valid, paths))  # A go.sum may have anything.
+        with self._write_lock:
+            if all(map(self.has, paths)):
+                return
+            if self._paths != _ALL:
+                combined = self.all().union(paths)
+                self._paths = combined if len(combined) <= MAX_PATHS else _ALL
+                self._save()
+            self._released.difference_update(paths)
+            self._changed()
+
+    def release(self, paths: Iterable[str]) -> None:
+        """Remove paths that the database knows anyway. This writes nothing, because their records will last."""
+        for path in paths if self._paths else ():
+            if self.matches(path) and len(self._released) < MAX_PATHS:
+                self._released.add(path)
+                self._changed()
+
+    def _changed(self) -> None:
+        self.version += 1
+        self.on_change.notify()
+
+    def _save(self) -> None:
+        try:
+            write_private_json(self._file, sorted(self._paths))
+        except OSError as error:
+            log.warning("failed to save paths used with GOSUMDB=off; a restart forgets them", reason=str(error))
+
+
+def _is_valid(path: str) -> bool:
+    try:
+        check_path(path)
+    except InvalidPath:
+        return False
+    return True
+
+
+def _parse(saved: object) -> frozenset[str]:
+    if not isinstance(saved, list) or not all(path in _ALL or _is_valid(path) for path in saved):
+        raise Invalid("not a list of module paths")
+    return frozenset(saved)
