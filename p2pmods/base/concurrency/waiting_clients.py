@@ -52,19 +52,22 @@ class StallWatch:
         self.scope = trio.CancelScope()
         self._timeout = timeout
         self._silent_since = trio.current_time()
-        self._is_armed = False
+        self._is_interrupted = False  # whether a client has disconnected during this silence
 
     def record_progress(self) -> None:
         """Record that data has arrived."""
         self._silent_since = trio.current_time()
-        if self._is_armed:
-            self._is_armed = False
+        self._is_interrupted = False
+        if self.scope.deadline != math.inf:
             self.scope.deadline = math.inf
 
-    def review(self, waiters: Waiters) -> None:
+    def review(self, waiters: Waiters, *, has_disconnected: bool) -> None:
         """Set the deadline after a client has joined the work or has disconnected."""
-        self._is_armed = not waiters.has_client_since(self._silent_since)
-        self.scope.deadline = self._silent_since + self._timeout if self._is_armed else math.inf
+        self._is_interrupted |= has_disconnected
+        deadline = self._silent_since + self._timeout
+        # A prefetch may begin just before its command, which is then no retry.
+        latest_start = self._silent_since if self._is_interrupted else deadline
+        self.scope.deadline = math.inf if waiters.has_client_since(latest_start) else deadline
 
 
 class Waiters:
@@ -124,7 +127,7 @@ class Waiters:
         for client in leaving:
             self._clients.remove(client)
         if joining:
-            self._review_watches()
+            self._review_watches(has_disconnected=False)
         if self.has_clients != had_clients:
             for scope, deadline in self._deadlines.items():
                 scope.deadline = math.inf if self.has_clients else deadline
@@ -133,9 +136,9 @@ class Waiters:
         for dependency in self._dependencies:
             dependency._update_clients(joining=joining, leaving=leaving)
 
-    def _review_watches(self) -> None:
+    def _review_watches(self, *, has_disconnected: bool) -> None:
         for watch in self._watches:
-            watch.review(self)
+            watch.review(self, has_disconnected=has_disconnected)
 
     def _with_dependents(self) -> Iterator[Waiters]:
         yield self
@@ -185,7 +188,7 @@ def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
         waiters._update_clients(leaving=[client])
         if not is_answered:  # Otherwise, the work that it leaves behind is meant to continue.
             for work in client.joined:
-                work._review_watches()
+                work._review_watches(has_disconnected=True)
 
 
 def current_waiters() -> Waiters | None:

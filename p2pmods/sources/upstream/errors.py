@@ -87,7 +87,7 @@ class UpstreamUnavailable(UpstreamFailed, Unavailable):
 
 
 class Abandoned(UpstreamUnavailable):
-    """The request had stalled, and no client needs it any longer."""
+    """No client is waiting for the request, and it has stalled or is sure to fail."""
 
 
 class Unreachable(UpstreamUnavailable):

@@ -74,6 +74,22 @@ async def test_a_dead_connection_outlives_only_the_commands_that_saw_it_die(
     assert answered == pytest.approx({start: max(start, expected) for start in retries})
 
 
+@pytest.mark.parametrize(("joins_at", "ends_at"), [(0.5, 30), (5, 5)])
+async def test_a_silent_prefetch_starts_again_only_for_a_later_command(
+    autojump_clock: MockClock, joins_at: float, ends_at: float
+) -> None:
+    async def download() -> None:
+        with watch_for_stall(1):
+            await trio.sleep(30)
+
+    async with trio.open_nursery() as nursery:
+        prefetch = Singleflight[None](nursery, ()).start("file", download)
+        await trio.sleep(joins_at)
+        with client_waits():
+            await prefetch.wait()
+    assert trio.current_time() == ends_at
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "sent", "retries_at_once"),

@@ -246,6 +246,7 @@ class ProxyClient:
         """Check that the request may be sent, add its credentials, and return when it started."""
         url, anonymous = request.url, request.anonymous
         request.charge_guests(requests=1)
+        _spare_rejected_login(url)
         started = trio.current_time()
         if anonymous and self.reachability.is_in_outage(url.authority):
             raise Unreachable(url.name, "unreachable")
@@ -536,16 +537,18 @@ class ProxyClient:
         while True:
             try:
                 try:
-                    return await self._exchange(request)
+                    await self._exchange(request)
                 finally:
                     if is_repeated:
                         await request.goauth.confirm(request.url.full_url, request.status)
             except UpstreamFailed:
                 is_repeated = await self._renew_credentials(request) or await self._use_command_credentials(request)
                 if not is_repeated:
-                    if request.status == 401:
-                        record_personal_failure()
+                    _record_login(request)
                     raise
+            else:
+                _record_login(request)
+                return
 
     async def _use_command_credentials(self, request: UpstreamRequest) -> bool:
         """After a 401, switch to the GOAUTH and netrc of the command. Return whether they have other credentials.
@@ -752,6 +755,25 @@ def _noting_throttling(request: UpstreamRequest, retries: RetrySchedule) -> Iter
         if request.is_throttled(retryable.error):
             retries.record_throttled(now=trio.current_time())
         raise
+
+
+def _record_login(request: UpstreamRequest) -> None:
+    """Record whether the upstream has accepted the last credentials that the request could try."""
+    client_env = current_client_env()
+    refusing = set() if client_env is None else client_env.hosts_refusing_login
+    if request.status == 401:
+        record_personal_failure()
+        refusing.add(request.url.authority)
+    else:
+        refusing.discard(request.url.authority)
+
+
+def _spare_rejected_login(url: RequestUrl) -> None:
+    """Raise Abandoned for a prefetch or lookup that would send a command's rejected login again."""
+    client_env = current_client_env()
+    if client_env is not None and url.authority in client_env.hosts_refusing_login and not has_waiting_client():
+        abandon_unless_needed()
+        raise Abandoned(url.name, "not requested, because the credentials were rejected")
 
 
 def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:

@@ -62,6 +62,7 @@ class ClientEnvironment:
         self.environ = inherited_environment(environ, program)
         self.is_listed = is_listed
         self.hosts_needing_login: set[str] = set()  # the proxies that have rejected the node's credentials
+        self.hosts_refusing_login: set[str] = set()  # those whose last response has rejected this client's as well
         self._private_paths = private_paths
         self.is_go = program is not None
         self.number = next(_numbers)

@@ -4,5 +4,5 @@ Start with `client.py`. `checkouts.py` manages the temporary directories, and `e
 environment. `errors.py` classifies its error messages and keeps it away from internal hosts. `routes.py` finds
 the connections that it is waiting for, and `handover.py` keeps a run with a late host for the next attempt.
 `stalls.py` ends a run that has lost its clients, `refusals.py` spares a rejected login, and `toolchains.py` provides
-a newer Go. `clones.py` manages the lasting clones, which `git_wrapper.py` or else `clone_check.py` keeps current.
+a newer Go. `clones.py` manages the lasting clones, which `git_wrapper.py` and `clone_check.py` keep current.
 """

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 import math
 import os
-import re
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -38,10 +37,10 @@ from p2pmods.sources.upstream.errors import (
     UpstreamUnavailable,
 )
 from p2pmods.sources.upstream.limits import ResourceKind
-from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, vcs_env_for
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, current_client_env, vcs_env_for
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
-from p2pmods.sources.upstream.vcs.clone_check import check_clone
-from p2pmods.sources.upstream.vcs.clones import attach, evict, name_for_commands, remove, repair
+from p2pmods.sources.upstream.vcs.clone_check import check_clone, inspect_clones
+from p2pmods.sources.upstream.vcs.clones import attach, evict, name_for_commands
 from p2pmods.sources.upstream.vcs.discovery import ImportTags
 from p2pmods.sources.upstream.vcs.env import (
     client_go_environment,
@@ -60,7 +59,7 @@ from p2pmods.sources.upstream.vcs.toolchains import download_toolchain, find_too
 from p2pmods.store.trust.evidence import VCS_WITH_LOGIN, Source, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Hashable, Mapping
+    from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
 
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.proxy.host_liveness import HostChecker
@@ -70,17 +69,6 @@ _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest
 _READ_SIZE: Final = 1 << 20
 _NO_GO: Final = "the `go` command is required but was not found"
 SLOW_RUN_LOG_DELAY: Final = 30.0  # seconds after which a run of the `go` command is logged as slow
-# Failures that lie with the clone rather than with the host.
-_CLONE_FAILURE: Final = re.compile(
-    rb"\.lock': File exists|'origin' does not appear|not a git repository|dubious ownership|is corrupt|bad object"
-    rb"|signal: (killed|terminated)|exit status (137|143)|codehost\.WorkDir|insufficient permission"
-)
-# Failures after which a clone is beyond repair. The group is its name.
-_DAMAGE: Final = re.compile(
-    rb"[/\\]([0-9a-f]{64}): exit status .*(is corrupt|(bad|invalid) object|not a tree object|inflate: )", re.DOTALL
-)
-# The usual results of a prefix probe. A damaged clone fails earlier, with Git's own message.
-_NO_SUCH_MODULE: Final = re.compile(rb' import path "|no matching versions|unknown revision')
 _NO_DIALOGS: Final = {"SSH_ASKPASS_REQUIRE": "never", "GCM_INTERACTIVE": "never"}
 _MAX_CLONE_ATTEMPTS: Final = 2  # runs with the lasting clones, before one with a temporary clone
 
@@ -303,7 +291,8 @@ class VersionControl:
             if self._go is None:
                 raise UpstreamUnavailable(SOURCE, _NO_GO)
             self._check_reachable(self._reachability, path)
-            await self._run_checked(path, partial(self._host_guard.check, path))
+            with _left_to_command():
+                await self._run_checked(path, partial(self._host_guard.check, path))
         elif client_env.reachability.begin_attempt(path, now=started):
             raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
         owner = 0 if client_env is None else client_env.number
@@ -416,6 +405,7 @@ class VersionControl:
     ) -> Completed:
         """Run `go` with the lasting clones, and again if they were damaged or removed, finally without them."""
         clones = self._clones_for(client_env, await self._read_settings(client_env))
+        environ = self._environ if client_env is None else client_env.environ
         for _ in range(_MAX_CLONE_ATTEMPTS):
             if clones is None or (marker := await trio.to_thread.run_sync(attach, checkout.clones, clones)) is None:
                 break
@@ -426,7 +416,7 @@ class VersionControl:
                 is_intact = marker.remove()
                 self._clones_fit_in = math.inf
                 with trio.CancelScope(shield=True):
-                    is_intact &= await trio.to_thread.run_sync(_inspect_clones, clones, checkout, result)
+                    is_intact &= await trio.to_thread.run_sync(inspect_clones, clones, checkout, result, environ)
                     if not is_intact:
                         await trio.to_thread.run_sync(checkout.clear)
             if take_event(checkout.directory, Event.UNCONFIRMED) and result.status == 0:
@@ -607,25 +597,22 @@ class VersionControl:
         origin = _parse_json(result.stdout).get("Origin")
         if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
             try:
-                await self._host_guard.check_url(origin["URL"], checkout.path)
+                with _left_to_command():
+                    await self._host_guard.check_url(origin["URL"], checkout.path)
             except UpstreamFailed:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
 
 
-def _inspect_clones(clones: Path, checkout: Checkout, result: Completed | None) -> bool:
-    """Repair the clones after a run, and return whether its `result` is reliable. It is None after a kill. Blocks."""
-    errors = b"" if result is None or result.status == 0 else result.stdout + result.stderr
-    is_stale = take_event(checkout.directory, Event.STALE)
-    damaged = take_event(checkout.directory, Event.DAMAGED)
-    if damage := _DAMAGE.search(errors):
-        damaged = damage[1].decode()
-    if damaged:
-        with suppress(OSError):
-            remove(clones / damaged)
-    may_have_leftovers = result is None or (result.status != 0 and not _NO_SUCH_MODULE.search(result.stderr))
-    is_repaired = may_have_leftovers and repair(clones)
-    return not (is_stale or damaged or is_repaired or _CLONE_FAILURE.search(errors))
+@contextmanager
+def _left_to_command() -> Iterator[None]:
+    """Turn a refusal of the host guard into "not found" for a command that would then try `direct` itself."""
+    try:
+        yield
+    except UpstreamRefused as error:
+        if (client_env := current_client_env()) is not None and client_env.runs_vcs_itself:
+            raise UpstreamNotFound(SOURCE, error.reason) from error
+        raise
 
 
 def _open_download(file: Path, kind: ResourceKind) -> BinaryIO:

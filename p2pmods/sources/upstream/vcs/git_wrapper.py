@@ -33,6 +33,7 @@ memo=$P2PMODS_GIT_MEMO/$clone
 
 report() { printf '%s\n' "$clone" >"$P2PMODS_GIT_EVENTS/$1"; }
 is_listed() { [ -f "$memo.refs" ] || [ -f "$memo.failed" ]; }
+is_usable() { [ ! -d objects ] || { git --git-dir=. remote get-url origin && git --git-dir=. rev-list -1 --all; }; }
 
 # Runs Git to list the host's refs, unless another run has done so.
 ask_once() {
@@ -53,7 +54,7 @@ ask_once() {
     if [ $status = 0 ]; then
         delete_stale_tags "$memo.$$" 2>/dev/null
         tool mv -f "$memo.$$" "$memo.refs"
-    elif [ $status = 128 ] && ! tool grep -qE "'origin' does not|not a git repo|dubious owner" "$memo.$$.error"; then
+    elif [ $status = 128 ] && is_usable >/dev/null 2>&1; then
         tool mv -f "$memo.$$.error" "$memo.failed"
     else  # The failure does not lie with the host.
         tool cat "$memo.$$.error" >&2

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from contextlib import nullcontext
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 
@@ -75,6 +76,8 @@ async def test_other_modules_use_the_client_environment_only_in_place_of_direct(
     with client_waits(client_env=ClientEnvironment(environ, Patterns(SECRET), program=tmp_path / "go")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
         assert ("t0ken" in await environ_for(vcs, "github.com/partner/sdk")) == ("direct" not in goproxy)
+        with pytest.raises(NotFound) if "direct" in goproxy else nullcontext():  # A refusal would stop `go`.
+            await vcs.versions("10.0.0.1/internal")
         Waiters().attach_current_task()  # as for a prefetch
         assert "t0ken" not in await environ_for(vcs, "github.com/partner/guess")
     assert "t0ken" not in await environ_for(vcs, SECRET)

@@ -16,10 +16,11 @@ from structlog.testing import capture_logs
 
 from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.singleflight import Singleflight
-from p2pmods.base.concurrency.waiting_clients import client_waits
+from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits
 from p2pmods.base.errors import NotFound, Refused
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.sources.upstream.errors import Abandoned
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -145,8 +146,12 @@ async def test_after_a_401_each_command_uses_its_own_credentials(user: User, sec
 
     async def fail(task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
-        with command("monday"), pytest.raises(Refused):
-            await shared.get("mod", get)
+        with command("monday"):
+            with pytest.raises(Refused):
+                await shared.get("mod", get)
+            Waiters().attach_current_task()  # as for a prefetch
+            with pytest.raises(Abandoned):
+                await get()
 
     async with trio.open_nursery() as nursery:
         shared = Singleflight[bytes](nursery, Refused)

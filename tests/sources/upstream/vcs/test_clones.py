@@ -240,13 +240,16 @@ async def test_an_environment_of_many_commands_sees_each_new_tag(host: MeteredHo
 
 
 @with_git
-@pytest.mark.parametrize("damage", ["shallow.lock", "refs/heads/main.lock", "config", "HEAD"])
+@pytest.mark.parametrize(
+    "damage", ["shallow.lock", "refs/heads/main.lock", "config", "HEAD", "shallow", "packed-refs"]
+)
 async def test_the_work_of_a_killed_git_is_undone(host: MeteredHost, damage: str) -> None:
     ada = host.machine("ada")
     with command(ada):
         await resolve(make_vcs(host), V1.version)
     clone = trio.Path(nodes_clone(host))
-    await ((clone / damage).unlink() if damage == "HEAD" else (clone / damage).write_text(""))
+    content = bytes(41) if damage in ("shallow", "packed-refs") else b""  # as after a power cut
+    await ((clone / damage).unlink() if damage == "HEAD" else (clone / damage).write_bytes(content))
     host.commit(LIB, {"new": ""})
     with command(ada):
         version = await resolve(make_vcs(host), "main")
