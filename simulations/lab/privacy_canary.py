@@ -192,9 +192,9 @@ def _private_by_shell(machine: Machine, services: ExternalServices, stack: ExitS
 
 
 def _shell_without_patterns(machine: Machine, services: ExternalServices, module: ModuleVersion) -> Shell:
-    """Return a shell in a project that requires `module`. Only the node consults the checksum database, not `go`."""
+    """Return a shell in a project that requires `module`. Its lookups go through the node too."""
     write_project(machine.directory / "work", {module.path: module.version})
-    return Shell(machine, {**services.environ, **_THROUGH_NODE, "GOSUMDB": "off"})
+    return Shell(machine, {**services.environ, **_THROUGH_NODE})
 
 
 def go_env_w(machine: Machine, patterns: str) -> None:
