@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.concurrency.supervision import error_boundary
-from p2pmods.base.concurrency.waiting_clients import Waiters
+from p2pmods.base.concurrency.waiting_clients import Waiters, has_waiting_client
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Mapping
@@ -47,12 +47,13 @@ async def gather(calls: Mapping[K, Callable[[], Awaitable[V]]]) -> dict[K, V]:
 class SharedWork(Generic[T]):
     """A future that many tasks can wait for. Each `await wait()` returns the value or raises the error."""
 
-    __slots__ = ("_done", "_error", "_value", "client_env", "waiters")
+    __slots__ = ("_done", "_error", "_value", "client_env", "is_prefetch", "waiters")
 
     def __init__(self, waiters: Waiters | None = None) -> None:
         """Pass `waiters` if the task that does the work is already running and has its own."""
         self.waiters = waiters or Waiters()
         self.client_env = current_context().client_env  # of the client that has started the work
+        self.is_prefetch = not has_waiting_client()
         self._done = trio.Event()
         self._value: T | None = None
         self._error: BaseException | None = None
@@ -98,10 +99,13 @@ class _SingleflightBase(Generic[T]):
         return None if work is None or work.waiters.is_abandoned else work
 
     async def _get(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
-        """Start or join the work. If it has failed with another client's credentials, repeat it with the caller's."""
+        """Start or join the work. If it has failed without the caller's credentials, repeat it with them.
+
+        A prefetch may not use all the credentials of its command.
+        """
         client_env = current_context().client_env
         work = self._start(key, call)
-        if work.client_env is not client_env:
+        if work.client_env is not client_env or (work.is_prefetch and has_waiting_client()):
             await work.wait_done()
             if work.waiters.has_personal_failure:
                 work = self._start((key, id(client_env)), call)

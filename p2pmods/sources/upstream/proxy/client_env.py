@@ -61,6 +61,7 @@ class ClientEnvironment:
         self.created_at = time.time()
         self.environ = inherited_environment(environ, program)
         self.is_listed = is_listed
+        self.direct_paths: set[str] = set()  # the modules for which the node has stood in for `direct`
         self.hosts_needing_login: set[str] = set()  # the proxies that have rejected the node's credentials
         self.hosts_refusing_login: set[str] = set()  # those whose last response has rejected this client's as well
         self._private_paths = private_paths
@@ -129,12 +130,13 @@ def vcs_env_for(path: str) -> ClientEnvironment | None:
     """Return the environment in which to run version control for module `path`, or None for the node's own.
 
     Only a request by an identified `go` command shows that `go` alone would use the login. A prefetch or another
-    program gets it only for a module in go.sum.
+    program gets it only for a module that has had such a request, or that is in go.sum.
     """
     if (private := client_env_for(path)) is not None:
         return private
     client_env = current_client_env()
     if client_env is None or client_env.runs_vcs_itself:
         return None
-    is_requested_by_go = client_env.is_go and has_waiting_client()
-    return client_env if is_requested_by_go or client_env.is_listed(path) else None
+    if client_env.is_go and has_waiting_client():
+        client_env.direct_paths.add(path)
+    return client_env if path in client_env.direct_paths or client_env.is_listed(path) else None

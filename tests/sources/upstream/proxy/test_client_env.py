@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits
+from p2pmods.base.concurrency.singleflight import ModuleSingleflight
+from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits, record_personal_failure, wait_for_client
 from p2pmods.base.errors import NotFound, Refused
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.errors import Unreachable
@@ -81,6 +82,30 @@ async def test_other_modules_use_the_client_environment_only_in_place_of_direct(
         Waiters().attach_current_task()  # as for a prefetch
         assert "t0ken" not in await environ_for(vcs, "github.com/partner/guess")
     assert "t0ken" not in await environ_for(vcs, SECRET)
+
+
+async def test_a_command_repeats_a_prefetch_that_failed_without_its_login(tmp_path: Path) -> None:
+    path = "github.com/partner/sdk"
+    started = trio.Event()
+
+    async def download() -> bool:
+        has_login = module.vcs_env_for(path) is not None
+        started.set()
+        await wait_for_client()
+        if not has_login:
+            record_personal_failure()
+        return has_login
+
+    async def prefetch() -> None:
+        Waiters().attach_current_task()
+        assert not await shared.get(path, "mod", download)
+
+    with client_waits(client_env=ClientEnvironment({"GOPROXY": "off"}, Patterns(), program=tmp_path / "go")):
+        async with trio.open_nursery() as nursery:
+            shared = ModuleSingleflight[bool](nursery, ())
+            nursery.start_soon(prefetch)
+            await started.wait()
+            assert await shared.get(path, "mod", download)
 
 
 @posix
