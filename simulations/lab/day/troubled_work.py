@@ -14,8 +14,8 @@ from simulations.lab.day.company import (
     GITHUB_HTTPS,
     GITHUB_SSH,
     LARGE_REPOSITORIES,
-    ON_GITHUB,
     OWNERS,
+    SELF_HOSTED,
     SELF_HOSTED_HTTPS,
     SELF_HOSTED_SSH,
 )
@@ -143,7 +143,7 @@ class TroubledWork:
 
     def replace_locally(self, dependency: Dependency) -> list[Job]:
         """Replace a module with a directory, and also one that is on no Git host. A third stays as it is."""
-        modules = {"fork": dependency.module, "draft": f"{ON_GITHUB}/draft"}
+        modules = {"fork": dependency.module, "draft": f"{SELF_HOSTED}/draft"}
         project = self._day.project("replace", *modules.values(), dependency.repository.untagged[0])
         for name, module in modules.items():
             (project / name).mkdir()
