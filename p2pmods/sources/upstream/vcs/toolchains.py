@@ -16,6 +16,7 @@ from p2pmods.base.errors import describe_error, printable
 from p2pmods.base.system.programs import look_path
 from p2pmods.go.gocmd.run_go import MAX_OUTPUT, go_in_goroot
 from p2pmods.go.gocmd.toolchain_selection import newest
+from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.sources.upstream.errors import UpstreamUnavailable
 from p2pmods.sources.upstream.vcs.errors import SOURCE
 
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 DOWNLOAD_TIMEOUT: Final = 600.0  # seconds, while no client is waiting
-_PREFIX: Final = "toolchain@v0.0.1-go"
+_PREFIX: Final = "v0.0.1-go"
 _SWITCH: Final = re.compile(r"; switching to (go[0-9][\w.+-]*)")
 
 
@@ -35,12 +36,16 @@ def may_switch(settings: Mapping[str, str]) -> bool:
 def find_toolchain(module_cache: str, needed: str) -> Path | None:
     """Return a `go` command of at least version `needed` from `module_cache`, or None.
 
-    `go` makes the command executable only once the toolchain is complete, and only for this platform.
+    `go` makes the command executable only if it is for this platform, and keeps a `.partial` file while it unpacks.
     """
-    for goroot in Path(module_cache or "/nowhere", "golang.org").glob(f"{_PREFIX}*"):
-        version = goroot.name.removeprefix(_PREFIX).rpartition(".")[0]
+    root = Path(module_cache or "/nowhere")
+    for goroot in root.glob(f"{TOOLCHAIN_PATH}@{_PREFIX}*"):
+        module_version = goroot.name.partition("@")[2]
+        version = module_version.removeprefix(_PREFIX).rpartition(".")[0]
         command = go_in_goroot(str(goroot))
-        if newest([version, needed]) == version and command is not None and os.access(command, os.X_OK):
+        is_partial = (root / "cache" / "download" / TOOLCHAIN_PATH / "@v" / f"{module_version}.partial").exists()
+        is_usable = command is not None and os.access(command, os.X_OK) and not is_partial
+        if is_usable and newest([version, needed]) == version:
             return command
     return None
 

@@ -35,6 +35,7 @@ from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.env import go_environment, read_git_http_config
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard, NeedsNewerGo, classify_error
+from p2pmods.sources.upstream.vcs.toolchains import find_toolchain
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
@@ -263,6 +264,10 @@ async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
         (programs / "go").chmod(0o700)
     vcs = make_vcs(temp, host.extra_env, settings={"GOMODCACHE": str(tmp_path), "GOTOOLCHAIN": "local"})
     assert await fetch(vcs, FileKind.ZIP, commit_newer(host)) == b"PK of 1.99"
+    downloads = tmp_path / "cache" / "download" / TOOLCHAIN.path / "@v"
+    downloads.mkdir(parents=True)
+    (downloads / f"{TOOLCHAIN.version}.partial").touch()
+    assert find_toolchain(str(tmp_path), "1.99") is None
     await vcs.aclose()
 
 
