@@ -28,6 +28,8 @@ class _GitHubHandler(GitHandler):
     def do_GET(self) -> None:  # noqa: N802
         if self.headers["Host"] == GITHUB:
             self._github()
+        elif self.path.strip("/").count("/") == 0:  # Neither the host itself nor an owner is a repository.
+            self._respond(404, _TEXT, b"")
         else:
             super().do_GET()
 

@@ -15,7 +15,6 @@ from simulations.lab.day.company import (
     GITHUB_SSH,
     LARGE_REPOSITORIES,
     OWNERS,
-    SELF_HOSTED,
     SELF_HOSTED_HTTPS,
     SELF_HOSTED_SSH,
 )
@@ -143,7 +142,8 @@ class TroubledWork:
 
     def replace_locally(self, dependency: Dependency) -> list[Job]:
         """Replace a module with a directory, and also one that is on no Git host. A third stays as it is."""
-        modules = {"fork": dependency.module, "draft": f"{SELF_HOSTED}/draft"}
+        owner = next(owner for owner in OWNERS if dependency.module.startswith(owner))
+        modules = {"fork": dependency.module, "draft": f"{owner}/draft"}
         project = self._day.project("replace", *modules.values(), dependency.repository.untagged[0])
         for name, module in modules.items():
             (project / name).mkdir()

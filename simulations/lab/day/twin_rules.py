@@ -51,6 +51,7 @@ REFUSALS: Final = {
     "repository": re.compile(r"Repository not found|unrecognized import path"),
     "revision": re.compile(r"unknown revision \S+|no matching versions"),
     "package": re.compile(r"does not contain package \S+"),
+    "other": re.compile(r"fatal: .*"),
 }
 _OUTAGE_REPORT: Final = re.compile(r": 5[0-9][0-9] [A-Z]|temporarily unavailable")
 
@@ -79,7 +80,9 @@ def _judge_outcomes(comparison: Comparison) -> Iterator[Result]:
         elif pair.promise.copies:
             yield Result(COPY, trouble.kind, TWINNED, subject, _missing_copy(pair))
         elif trouble.kind in _HEALTHY and (refusal := _refusal(pair.twin)):
-            yield Result(SAME_CAUSE, refusal, TWINNED, subject, _hidden_cause(pair, REFUSALS[refusal]))
+            exception = REPLACED if _is_spared_by_replacement(pair) else ""
+            failure = "" if exception else _hidden_cause(pair, REFUSALS[refusal])
+            yield Result(SAME_CAUSE, refusal, TWINNED, subject, failure, exception=exception)
         elif pair.member.status == 0:
             yield Result(NO_DOWNGRADE, trouble.kind, TWINNED, subject, "\n".join(_downgrades(pair)))
 
@@ -232,6 +235,13 @@ def _is_hidden_by_replacement(pair: Pair) -> bool:
     found = re.search(r"module (\S+)@\w+ found \(.*replaced by .*does not contain package \1/", pair.member.output)
     replaced = _LOCAL_REPLACEMENT.findall(pair.before.get("go.mod", ""))
     return found is not None and found[1] in replaced and pair.member.files == pair.before
+
+
+def _is_spared_by_replacement(pair: Pair) -> bool:
+    """Return whether the twin failed only to list replaced modules, which the member's `go` never requests."""
+    refused = set(re.findall(r"\bmodule (\S+): ", pair.twin.output))
+    replaced = set(_LOCAL_REPLACEMENT.findall(pair.before.get("go.mod", "")))
+    return bool(refused) and refused <= replaced and pair.member.status == 0 and not any(_downgrades(pair))
 
 
 def _is_refused_for_slash(pair: Pair) -> bool:

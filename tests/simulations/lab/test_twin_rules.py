@@ -52,7 +52,7 @@ def replacing(module: str, comparison: Comparison) -> Comparison:
 def refused(error: str, promise: Promise | None = None, trouble: Trouble = NO_TROUBLE) -> Comparison:
     """The twin finds no branch. The member reports `error`, or succeeds if that is empty."""
     files = outcome(CURRENT).files
-    member, twin = Outcome(1 if error else 0, error, files, 1), Outcome(1, NO_BRANCH, files, 1)
+    member, twin = Outcome(1 if error else 0, error, files, 1), Outcome(1, f"module {LIB}: {NO_BRANCH}", files, 1)
     pair = Pair(f"go get {LIB}@master", {}, files, member, twin, promise or Promise())
     return Comparison(1, trouble, [pair], 0, 0, [])
 
@@ -67,6 +67,8 @@ CASES = {
     "a skipped upgrade is reported": (skipped(f"Authentication failed\nuse {CURRENT}"), []),
     "a skipped upgrade is silent": (skipped(""), [SKIPPED_UPGRADE]),
     "the same cause": (refused(f"reading URL: 404 Not Found\n{NO_BRANCH}"), []),
+    "a replaced module is refused": (replacing(LIB, refused("")), []),
+    "another than the replaced module is refused": (replacing(f"{LIB}/api", refused("")), [SAME_CAUSE]),
     "another cause": (refused("unknown revision main"), [SAME_CAUSE]),
     "a refusal as an outage": (refused(f"reading URL: 503 Service Unavailable\n{NO_BRANCH}"), [SAME_CAUSE]),
     "an old answer after a refusal": (refused(""), [SAME_CAUSE]),
