@@ -136,7 +136,7 @@ class Mishaps:
         self._run(Job(upgraded, "go mod tidy"))
         library.release(_THIRD, newer)
         self._day.note("the Git host", f"has {library.path}@{_THIRD}, which needs {newer}")
-        self._run(Job(upgraded, "go get -u ./..."))
+        self._run(Job(upgraded, f"go get {library.path}@latest"))  # With `-u`, Go 1.26 would not switch.
         self._finished.append(upgraded)
 
     def build_outside_goprivate(self, _: str) -> None:

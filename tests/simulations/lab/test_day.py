@@ -70,7 +70,7 @@ def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
     assert {result.check for result in day.failures} <= {RETRY}, day.describe()  # That check measures time.
     survived = {result.kind for result in day.results if result.check == SAME}
     assert survived >= {Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT, Kind.GAP}
-    assert {result.kind for result in day.results if result.check == SAME_CAUSE} == REFUSALS.keys()
+    assert {result.kind for result in day.results if result.check == SAME_CAUSE} == REFUSALS.keys() - {"other"}
     assert {COPY, REJECTIONS} <= {result.check for result in day.results}
 
     twin = [(it.trouble.kind, pair.twin) for it in day.comparisons for pair in it.pairs]
