@@ -31,11 +31,6 @@ REASONS: Final = (
         "The script deletes a module from the proxy and expects an error, but the node has cached it.",
     ),
     Reason(
-        "mod_list_update_nolatest",
-        ("nolatest: unexpected success",),
-        "The proxy sends invalid responses, as a captive portal does, so the node answers from its cache.",
-    ),
-    Reason(
         "mod_query_empty",
         ("subpkg: unexpected success",),
         "An invalid response counts as an outage, in which a package of a cached module resolves to that module.",
@@ -53,6 +48,7 @@ REASONS: Final = (
     Reason("mod_tidy_support_buildx", ("stderr 'get '",), _WHOLE_LIST, _DEFAULT),
     Reason("mod_proxy_invalid", ("invalid response from proxy",), _WHOLE_LIST, _DEFAULT),
     Reason("mod_proxy_invalid", ("invalid response from proxy",), _QUOTED_ERROR, _STRICT),
+    Reason("mod_list_update_nolatest", ("invalid response from proxy",), _QUOTED_ERROR, _STRICT),
     Reason("mod_proxy_list", ("403 Forbidden", "410 Gone", "500 Internal"), _QUOTED_ERROR, _STRICT),
     Reason("mod_get_nopkgs", ("404 page not found",), _QUOTED_ERROR, _STRICT),
     Reason("mod_install_pkg_version", ("404 page not found",), _QUOTED_ERROR, _STRICT),
