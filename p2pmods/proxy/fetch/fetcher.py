@@ -24,7 +24,8 @@ Invariants:
 
 - No other module decides the order. To add a source, add a method to `Search` and a row to a table.
 - Nothing is stored or served unless it has passed the checks in `p2pmods.store.trust`.
-- Identical requests share one fetch (singleflight), which continues if a client disconnects.
+- Identical requests share one fetch (singleflight), which continues if a client disconnects. If its download has
+  stalled too, the search ends, so that a retry does not wait for the remaining sources.
 - A policy refusal from the upstream ends the search, so a peer's copy cannot bypass it.
 """
 
@@ -61,7 +62,7 @@ from p2pmods.proxy.ingest.fetch_result import (
     failure_verdict,
     synthesized_info,
 )
-from p2pmods.sources.upstream.errors import PolicyRefusal, Unreachable, Unresponsive
+from p2pmods.sources.upstream.errors import Abandoned, PolicyRefusal, Unreachable, Unresponsive
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -73,6 +74,7 @@ if TYPE_CHECKING:
 
 # The maximum number of prefetched files whose source is remembered until a client requests them.
 MAX_PREFETCH_SOURCES: Final = 10_000
+_FINAL_ERRORS: Final = (PolicyRefusal, Abandoned)
 
 SourceTable = Iterator[Attempt[SourceOutcome]]
 Outcome = FetchResult | FetchFailed
@@ -134,9 +136,9 @@ def _source(
     """Turn a method of `Search` into an attempt for `race_outcomes`.
 
     With `is_fail_fast`, an unresponsive upstream counts as failed. The next source starts in parallel after
-    `head_start` seconds. A policy refusal ends the race.
+    `head_start` seconds. One of _FINAL_ERRORS ends the race.
     """
-    return Attempt(fetch, head_start, final_errors=PolicyRefusal, context=fail_fast if is_fail_fast else nullcontext)
+    return Attempt(fetch, head_start, final_errors=_FINAL_ERRORS, context=fail_fast if is_fail_fast else nullcontext)
 
 
 class Fetcher:
@@ -343,7 +345,7 @@ class Fetcher:
                 if table is tables[1] and not await self._reopen_slow_upstream(search):
                     continue
                 outcome = await race_outcomes(table(search), SourceError) or outcome
-                if isinstance(outcome, (FetchResult, PolicyRefusal)):
+                if isinstance(outcome, (FetchResult, *_FINAL_ERRORS)):
                     break
         if scope is not None and scope.cancelled_caught:
             return Unavailable("prefetch", "canceled, because its command has ended")

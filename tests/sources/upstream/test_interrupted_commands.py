@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 import psutil
 import pytest
 import trio
-import trio.testing
 
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.concurrency.waiting_clients import Waiters, abandon_unless_needed, client_waits, watch_for_stall
 from p2pmods.builds.sessions.client_process import is_alive
+from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.sources.upstream.errors import Abandoned
 from tests.polling import wait_until
 from tests.seeds import seeds
@@ -91,9 +91,10 @@ async def test_a_silent_prefetch_starts_again_only_for_a_later_command(
 
 
 @pytest.mark.slow
+@pytest.mark.limits(search=SearchLimits(peer_download_wait=600))  # An abandoned search must not get that far.
 @pytest.mark.parametrize(
     ("file", "sent", "retries_at_once"),
-    [("v1.0.0.zip", 1000, True), ("v1.0.0.zip", 1000, False), ("v1.0.0.mod", 0, False), ("list", 0, True)],
+    [("v1.0.0.zip", 30_000, True), ("v1.0.0.zip", 30_000, False), ("v1.0.0.mod", 0, False), ("list", 0, True)],
 )
 async def test_a_retry_gets_a_new_connection_to_the_proxy(
     world: World, file: str, sent: int, retries_at_once: bool
@@ -106,14 +107,17 @@ async def test_a_retry_gets_a_new_connection_to_the_proxy(
         if sent:
             await exchange.send_head(exchange.response)
             await exchange.stream.send_all(exchange.response.body[:sent])
-            await trio.testing.wait_all_tasks_blocked(0.1)  # The node reads in batches.
+            await wait_until(lambda: node.node.upstream.statistics().hosts[0].received >= sent)
         stalled.set()
         with suppress(trio.BrokenResourceError):
             await exchange.stream.receive_some()
         closed.set()
 
     world.upstream.fault(path, stall, times=1)
-    async with world.node() as node:
+    async with world.node(**world.meshed()) as node, AsyncExitStack() as stack:
+        if file.endswith(".zip"):  # A teammate might download metadata itself.
+            await stack.enter_async_context(world.node("teammate", **world.meshed(node)))
+            await wait_until(node.alive)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.get, path)
             await stalled.wait()
