@@ -11,6 +11,7 @@ import trio
 from p2pmods.mesh.directory.zip_claim import UPSTREAM_FOR_ALL
 from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.messages import LEFT, Claim, Grant, Release
+from p2pmods.sources.upstream.limits import UpstreamLimits
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import publish_large, received, request_until_stopped
 from tests.mesh.linked_nodes import start_nodes
@@ -81,6 +82,7 @@ async def test_leaving_fetcher_releases_its_lease(pair: HostilePair, cluster: Cl
     assert [(release.token, release.reason) for release in releases] == [(b"t" * 16, LEFT)]
 
 
+@pytest.mark.limits(upstream=UpstreamLimits(abandon_timeout=600))  # The stopping node would reconnect and finish.
 async def test_waiting_node_takes_over_the_lease(world: World, cluster: Cluster) -> None:
     size = publish_large(world)
     ann, bob = await start_nodes(cluster, 2)

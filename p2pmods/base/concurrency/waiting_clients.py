@@ -67,7 +67,7 @@ class StallWatch:
         deadline = self._silent_since + self._timeout
         # A prefetch may begin just before its command, which is then no retry.
         latest_start = self._silent_since if self._is_interrupted else deadline
-        self.scope.deadline = math.inf if waiters.is_awaited_since(latest_start) else deadline
+        self.scope.deadline = math.inf if waiters.has_client_since(latest_start) else deadline
 
 
 class Waiters:
@@ -88,13 +88,8 @@ class Waiters:
     def has_clients(self) -> bool:
         return bool(self._clients)
 
-    def is_awaited_since(self, time: float) -> bool:
-        """Return whether the command of a waiting client was already running at the trio time `time`.
-
-        Without clients, it is enough that the work is needed. Peers have their own deadlines for a silent download.
-        """
-        if not self._clients:
-            return self.is_needed()
+    def has_client_since(self, time: float) -> bool:
+        """Return whether the command of a waiting client was already running at the trio time `time`."""
         return any(client.started_at <= time for client in self._clients)
 
     def is_needed(self) -> bool:

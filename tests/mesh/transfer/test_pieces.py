@@ -9,6 +9,7 @@ import trio
 
 from p2pmods.protocol.transfer import super_seeding
 from p2pmods.protocol.transfer.messages import PIECE_SIZE
+from p2pmods.sources.upstream.limits import UpstreamLimits
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import (
     download,
@@ -70,6 +71,7 @@ async def test_waiting_nodes_share_pieces(world: World, cluster: Cluster, monkey
     assert 0.9 * size < uploaded(fetcher) < 1.5 * size
 
 
+@pytest.mark.limits(upstream=UpstreamLimits(abandon_timeout=600))  # The stopping node would reconnect and finish.
 async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster) -> None:
     """The other nodes download only the pieces that they lack from the new fetcher."""
     size = publish_large(world)

@@ -13,7 +13,13 @@ import pytest
 import trio
 
 from p2pmods.base.concurrency.singleflight import Singleflight
-from p2pmods.base.concurrency.waiting_clients import Waiters, abandon_unless_needed, client_waits, watch_for_stall
+from p2pmods.base.concurrency.waiting_clients import (
+    Waiters,
+    abandon_unless_needed,
+    client_waits,
+    needed_while,
+    watch_for_stall,
+)
 from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.sources.upstream.errors import Abandoned
@@ -88,6 +94,21 @@ async def test_a_silent_prefetch_starts_again_only_for_a_later_command(
         with client_waits():
             await prefetch.wait()
     assert trio.current_time() == ends_at
+
+
+async def test_a_stalled_download_that_peers_need_starts_again(autojump_clock: MockClock) -> None:
+    async def download() -> bool:
+        with needed_while(lambda: True):
+            with watch_for_stall(1):
+                await trio.sleep(30)
+            return abandon_unless_needed()
+
+    async with trio.open_nursery() as nursery:
+        work = Singleflight[bool](nursery, ()).start("file", download)
+        with trio.move_on_after(5), client_waits():
+            await work.wait()
+        assert not await work.wait()
+    assert trio.current_time() == 5
 
 
 @pytest.mark.slow

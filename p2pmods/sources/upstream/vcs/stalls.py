@@ -59,15 +59,18 @@ def record_process(pid: int) -> None:
 
 
 async def _fail_if_stalled(waiters: Waiters, timeout: float) -> NoReturn:
+    def is_awaited() -> bool:
+        return waiters.has_client_since(active_at) if waiters.has_clients else waiters.is_needed()
+
     active_at = trio.current_time()
     while True:
         await trio.sleep(POLL_INTERVAL)
-        if waiters.is_awaited_since(active_at):
+        if is_awaited():
             continue
         measured_at = trio.current_time()
         if await _is_active(timeout):
             active_at = measured_at
-        elif not waiters.is_awaited_since(active_at):
+        elif not is_awaited():
             raise _Stalled
 
 
