@@ -119,12 +119,14 @@ def end_restarter() -> None:
         return
     import psutil
 
+    from p2pmods.builds.sessions.client_process import is_alive
+
     with suppress(psutil.Error):
         # Windows has no signal that the restarter could pass on.
         for each in (process, *(process.children(recursive=True) if os.name == "nt" else ())):
             each.terminate()
     deadline = time.monotonic() + UNLOAD_TIMEOUT
-    while find_restarter() == process:
+    while is_alive(process):  # Its command line vanishes earlier, while it still holds its lock and socket.
         if time.monotonic() > deadline:
             raise UserError(
                 f"the service did not stop within {UNLOAD_TIMEOUT:.0f} s",

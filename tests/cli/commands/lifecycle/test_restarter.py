@@ -124,6 +124,19 @@ def test_commands_end_a_restarter_whose_node_keeps_failing(
     process.wait()
 
 
+@pytest.mark.posix("signals")
+def test_a_restarter_is_awaited_even_after_its_command_line_is_gone(data: Path) -> None:
+    """Linux clears the command line before it closes the files of a process. Here `exec` widens that moment."""
+    program = "trap 'exec sleep 0.3' TERM; echo; while :; do sleep 0.01; done"
+    with subprocess.Popen(["sh", "-c", program, *restarter.ARGUMENTS], stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "getpid", lambda: process.pid)
+            start_record().begin(time.time())
+        managers.end_restarter()
+        assert process.poll() == 0
+
+
 def saved(data: Path, **fields: object) -> ServiceSettings:
     settings = ServiceSettings({**FLAGS, "data": str(data), "listen": f"127.0.0.1:{free_port()}"}, {}, **fields)
     write_settings(settings)
