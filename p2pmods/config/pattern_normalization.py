@@ -158,9 +158,34 @@ def is_via_node(gonoproxy: str) -> bool:
     return VIA_NODE in gonoproxy.split(",")
 
 
+def via_node_except(direct: Patterns) -> str:
+    """Return the GONOPROXY that sends all private paths to the node, except for the `direct` ones.
+
+    VIA_NODE encloses those, so that they can be told apart from patterns that a script adds at either end.
+    """
+    return f"{VIA_NODE},{direct},{VIA_NODE}" if direct else VIA_NODE
+
+
+def split_via_node(gonoproxy: str) -> tuple[str, Patterns]:
+    """Return `gonoproxy` without the patterns that `via_node_except` has enclosed, and those patterns."""
+    items = gonoproxy.split(",")
+    if items.count(VIA_NODE) <= 1:
+        return gonoproxy, Patterns()
+    start = items.index(VIA_NODE)
+    end = items.index(VIA_NODE, start + 1)
+    return ",".join(items[:start] + items[end:]), Patterns(",".join(items[start + 1 : end]))
+
+
+def has_users_patterns(gonoproxy: str) -> bool:
+    """Return whether GONOPROXY has anything that p2pmods has not written."""
+    rest, _ = split_via_node(gonoproxy)
+    return rest not in ("", VIA_NODE)
+
+
 def without_via_node(gonoproxy: str, *goprivate: str) -> str:
     """Return the value that GONOPROXY would have without p2pmods. VIA_NODE stands for its default, GOPRIVATE."""
-    if gonoproxy == VIA_NODE:
+    rest, _ = split_via_node(gonoproxy)
+    if rest == VIA_NODE:
         return ""
     default = ",".join(dict.fromkeys(filter(None, goprivate)))  # The saved value and an exported one may differ.
-    return ",".join(filter(None, (default if item == VIA_NODE else item for item in gonoproxy.split(","))))
+    return ",".join(filter(None, (default if item == VIA_NODE else item for item in rest.split(","))))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import asdict, dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
@@ -19,6 +20,13 @@ MAX_FILE_SIZE: Final = 256 << 10
 TOKEN_PATTERN: Final = "[0-9a-f]{32}"  # noqa: S105  # the regular expression for a result of `new_strict_token`
 
 
+class PrivateVia(StrEnum):
+    """The route by which `go` gets the private modules that a team shares."""
+
+    GIT = "git"
+    NODE = "node"
+
+
 @dataclass(frozen=True, slots=True)
 class SetupRecord:
     """The changes that `p2pmods setup` made to Go's settings. The field names are JSON keys.
@@ -26,6 +34,9 @@ class SetupRecord:
     `node` is this node's URL, and `written` is the new GOPROXY. `before` is the old GOPROXY in Go's env file, or
     None. `upstream` is the GOPROXY that was effective, without this node. `token` is the path token that `setup
     --strict` creates.
+
+    `private_via` is None until the user chooses a route or strict mode begins. A strict setup without it is from an
+    earlier release, and also sends the private paths that no team shares to the node.
     """
 
     node: str
@@ -35,6 +46,7 @@ class SetupRecord:
     token: str | None
     team_patterns: str = ""  # Joining a team had added these to GOPRIVATE before the setup, so an undo keeps them.
     strict_for_teams: bool = False  # `init` or `join` chose strict mode, so it ends when no team needs it.
+    private_via: PrivateVia | None = None
 
     @property
     def strict(self) -> bool:
@@ -54,13 +66,15 @@ def require_intact_record(data: Path) -> SetupRecord | None:
 
 
 def parse_setup_record(table: dict[str, object]) -> SetupRecord:
-    """Return the record in a JSON object. Raises KeyError and TypeError."""
+    """Return the record in a JSON object. Raises KeyError, TypeError and ValueError."""
     before, token = table["before"], table["token"]
     if not (before is None or isinstance(before, str)) or not (token is None or isinstance(token, str)):
         raise TypeError("before and token must be strings or null")
     node, written, upstream = (str(table[name]) for name in ("node", "written", "upstream"))
     patterns, is_for_teams = str(table.get("team_patterns", "")), table.get("strict_for_teams") is True
-    return SetupRecord(node, written, before, upstream, token, patterns, is_for_teams)
+    route = table.get("private_via")
+    private_via = None if route is None else PrivateVia(str(route))
+    return SetupRecord(node, written, before, upstream, token, patterns, is_for_teams, private_via)
 
 
 def write_setup_record(data: Path, record: SetupRecord) -> None:

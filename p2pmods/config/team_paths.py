@@ -16,10 +16,10 @@ from p2pmods.config.team_patterns import (
     NO_PATTERNS,
     intersect_patterns,
     join_patterns,
+    overlaps,
     split_patterns,
     subtract_patterns,
 )
-from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -28,15 +28,12 @@ if TYPE_CHECKING:
     from p2pmods.config.settings import Config
     from p2pmods.config.team_document import SavedDocument
     from p2pmods.config.values import SwarmSetting
+    from p2pmods.go.gomod.patterns import Patterns
 
 
 def _overlap(patterns: Patterns, others: Patterns) -> str:
-    """Return the patterns in `patterns` that cover, or are covered by, one of `others`."""
-    return ",".join(
-        pattern
-        for pattern in split_patterns(patterns)
-        if others.matches(pattern) or any(map(Patterns(pattern).matches, split_patterns(others)))
-    )
+    """Return the patterns in `patterns` that have a path in common with `others`."""
+    return ",".join(pattern for pattern in split_patterns(patterns) if overlaps(pattern, others))
 
 
 @dataclass(frozen=True)

@@ -93,3 +93,12 @@ def intersect_patterns(one: Patterns, other: Patterns) -> Patterns:
 def subtract_patterns(patterns: Patterns, others: Patterns) -> Patterns:
     """Return `patterns` except those that `others` cover. Each pattern is matched as if it were a path."""
     return Patterns(",".join(pattern for pattern in split_patterns(patterns) if not others.matches(pattern)))
+
+
+def overlaps(pattern: str, others: Patterns) -> bool:
+    """Return whether `pattern` and one of `others` match a common path, as `*.example/a` and `git.example` do."""
+    for other in split_patterns(others):
+        elements = zip(pattern.rstrip("/").split("/"), other.rstrip("/").split("/"), strict=False)
+        if all(a == b or Patterns(a).matches(b) or Patterns(b).matches(a) for a, b in elements):
+            return True
+    return False

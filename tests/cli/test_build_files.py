@@ -60,7 +60,7 @@ def test_envrc_above_a_known_project_is_named(tmp_path, monkeypatch):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "repo/.envrc").write_text(f'export GOPROXY="{OTHER}"\r\n')
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(build_files, "_known_projects", lambda _: [tmp_path / "gone", tmp_path / "repo/api"])
+    monkeypatch.setattr(build_files, "known_projects", lambda _: [tmp_path / "gone", tmp_path / "repo/api"])
     for no_proxy, count in (("corp.example", 0), ("p2pmods", 1)):
         monkeypatch.setenv("GONOPROXY", no_proxy)
         findings = check_build_files(tmp_path, {"uses_node": True, "strict": True})

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-import threading
-from contextvars import copy_context
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import P2pmodsError, describe_error
+from p2pmods.base.errors import describe_error
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import read_regular
+from p2pmods.cli.doctor.project_checks import collect_findings, known_projects
 from p2pmods.config.pattern_normalization import is_via_node
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import Finding, failed, notice
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import GoReport
 
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
-TIMEOUT: Final = 5.0  # seconds for all files, because a project may be on an unreachable network drive
 _CHECK: Final = "Makefiles"
 _NAMES: Final = re.compile(r"(GNUm|[Mm])akefile(\.common)?|.*\.mk|\.envrc")
 _COMMENT: Final = re.compile(r"(?<!\S)#.*")
@@ -47,25 +45,13 @@ def check_build_files(data: Path, go: GoReport) -> list[Finding]:
     """Check the current repository and, if private paths could leak, the node's projects too."""
     if not go["uses_node"]:
         return []
-    findings: list[Finding] = []
-
-    def check() -> None:
-        try:
-            for finding in _findings(data, is_strict=go["strict"]):
-                findings.append(finding)  # noqa: PERF402  # The earlier ones count even if a later file blocks.
-        except (OSError, P2pmodsError) as error:
-            findings.append(_unchecked(describe_error(error)))
-
-    thread = threading.Thread(target=copy_context().run, args=[check], daemon=True)
-    thread.start()
-    thread.join(TIMEOUT)
-    return [*findings, _unchecked("a directory does not respond")] if thread.is_alive() else findings
+    return collect_findings(_findings(data, is_strict=go["strict"]), _unchecked)
 
 
 def _findings(data: Path, *, is_strict: bool) -> Iterator[Finding]:
     may_leak = is_via_node(GoSettings(os.environ).get("GONOPROXY"))
     here = _directories([Path.cwd()])
-    for directory in here | _directories(_known_projects(data) if may_leak else ()):
+    for directory in here | _directories(known_projects(data) if may_leak else ()):
         try:
             for path, text in _read_build_files(directory):
                 if may_leak and replaces_proxy(text):
@@ -76,12 +62,6 @@ def _findings(data: Path, *, is_strict: bool) -> Iterator[Finding]:
             continue
         except OSError as error:
             yield _unchecked(f"{directory}: {describe_error(error)}")
-
-
-def _known_projects(data: Path) -> list[Path]:
-    from p2pmods.builds.projects.registry import saved_directories
-
-    return saved_directories(data)
 
 
 def _directories(projects: Iterable[Path]) -> dict[Path, None]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.installer.go.editor import GoState, read_state
 from p2pmods.cli.installer.go.goprivate import team_paths
@@ -14,6 +16,7 @@ from p2pmods.config.off_record import OffRecord, read_off_record
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
+    from p2pmods.config.setup_record import PrivateVia
     from p2pmods.config.team_paths import SharedPaths
 
 
@@ -24,6 +27,7 @@ class Machine:
     config: Config
     planned_teams: SharedPaths | None = None  # These replace the saved teams, which the command is about to change.
     is_cut_off: bool = False  # whether the service has failed to reach something that this terminal reaches
+    planned_route: PrivateVia | None = None  # This replaces the saved choice.
 
     @cached_property
     def go(self) -> GoState:
@@ -36,6 +40,14 @@ class Machine:
     @cached_property
     def off(self) -> OffRecord:
         return read_off_record(self.config.data) or OffRecord()
+
+    @cached_property
+    def private_via(self) -> PrivateVia | None:
+        """The chosen route for private modules, which is also remembered while p2pmods is off."""
+        record = self.go.record
+        with suppress(UserError):  # A new setup replaces a damaged record.
+            record = record or self.off.setup
+        return self.planned_route or (record.private_via if record else None)
 
     def node_lacks(self, key: str) -> bool:
         """Return whether a node is running that is too old to have `key` in its status."""

@@ -11,14 +11,24 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.cli.installer.go.editor import GoState, Wanted
-from p2pmods.cli.installer.go.goprivate import hides_go_environment, strict_mode_obstacle
+from p2pmods.cli.installer.go.goprivate import hides_go_environment, node_route_obstacle
 from p2pmods.cli.installer.go.goproxy import node_url
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import (
+    has_users_patterns,
+    is_via_node,
+    split_via_node,
+)
 from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, with_upstream
-from p2pmods.config.setup_record import SetupRecord, new_strict_token
-from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.config.setup_record import PrivateVia, SetupRecord, new_strict_token
+from p2pmods.config.team_patterns import (
+    NO_PATTERNS,
+    overbroad_pattern_error,
+    overlaps,
+    split_patterns,
+    subtract_patterns,
+)
 from p2pmods.go.gomod.goproxy import parse_goproxy, redact_goproxy
-from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from p2pmods.cli.installer.machine import Machine
@@ -63,10 +73,35 @@ def derive(machine: Machine, goal: Goal) -> Wanted:
     elif goal is not Goal.ON or not _is_listed_by_hand(machine, state):
         record = _new_record(machine, state, goal, is_strict=is_strict)
         goproxy = record.written
-    via_node = is_strict and bool(machine.teams.patterns())
-    if via_node and state.saved["GONOPROXY"] != VIA_NODE:
-        via_node = not machine.node_lacks("commands") and not hides_go_environment(os.environ)
-    return Wanted(goproxy, record, machine.teams.private_patterns(), via_node=via_node)
+    wanted = Wanted(goproxy, record, machine.teams.private_patterns())
+    if not is_strict or not _wants_via_node(machine):
+        return wanted
+    is_earlier_setup = record is None or record.private_via is None
+    return replace(wanted, via_node=True, direct=NO_PATTERNS if is_earlier_setup else _unshared(machine, goal))
+
+
+def _wants_via_node(machine: Machine) -> bool:
+    """Return whether `go` should request the teams' private modules from a node that is its only proxy."""
+    if machine.private_via is PrivateVia.GIT or not machine.teams.patterns():
+        return False
+    if is_via_node(machine.go.saved["GONOPROXY"]):
+        return True
+    return not machine.node_lacks("commands") and not hides_go_environment(os.environ)
+
+
+def _unshared(machine: Machine, goal: Goal) -> Patterns:
+    """Return the private patterns that keep going to Git, because no team shares any of their paths."""
+    state = machine.go
+    own = state.saved["GOPRIVATE"].split(",")
+    # The result applies to every shell, so one shell's variable must not take public modules away from the proxies.
+    own += [item for item in state.goprivate.split(",") if overbroad_pattern_error(item) is None]
+    if goal in (Goal.ON, Goal.FOLLOW_TEAMS):  # A repair keeps the patterns of the shell that ran the setup.
+        _, earlier = split_via_node(state.saved["GONOPROXY"])
+        own += split_patterns(earlier)
+    private = {item for item in own if can_match(item) and item not in state.added["GOPRIVATE"]}
+    private.update(split_patterns(machine.teams.private_patterns()))
+    shared = Patterns(machine.teams.patterns())
+    return Patterns(",".join(sorted(item for item in private if not overlaps(item, shared))))
 
 
 def _before_off(machine: Machine) -> GoState:
@@ -83,7 +118,10 @@ def _is_listed_by_hand(machine: Machine, state: GoState) -> bool:
     if state.record is None:
         return True
     first = re.split("[,|]", state.file.get("GOPROXY", ""))[0]
-    return not (state.record.strict or _is_ours(state)) and SelfAddresses(machine.config.listen).matches(first)
+    addresses = SelfAddresses(machine.config.listen)
+    # A change of mode that was killed leaves the strict URL beside a record that is no longer strict.
+    is_strict = state.record.strict or addresses.is_strict_url(first)
+    return addresses.matches(first) and not is_strict and not _is_ours(state)
 
 
 def _is_ours(state: GoState) -> bool:
@@ -105,12 +143,15 @@ def _wants_strict(machine: Machine, state: GoState, goal: Goal) -> bool:
         return goal is not Goal.FALLBACK
     was_strict = state.record is not None and state.record.strict
     own_list = state.saved["GONOPROXY"]
-    chosen = subtract_patterns(Patterns(state.saved["GOPRIVATE"]), Patterns(",".join(state.added["GOPRIVATE"])))
-    if state.is_strict and own_list not in ("", VIA_NODE) and subtract_patterns(chosen, Patterns(own_list)):
-        return True  # The user has routed private paths to the node by hand, so a fallback proxy would receive them.
-    if machine.is_cut_off or not machine.teams.patterns():
+    is_via_git = machine.private_via is PrivateVia.GIT
+    if is_via_git and is_via_node(own_list):  # GOPRIVATE takes the place of that value.
         return False
-    return strict_mode_obstacle(os.environ) is None if goal is Goal.SET_UP else was_strict
+    chosen = subtract_patterns(Patterns(state.saved["GOPRIVATE"]), Patterns(",".join(state.added["GOPRIVATE"])))
+    if state.is_strict and has_users_patterns(own_list) and subtract_patterns(chosen, Patterns(own_list)):
+        return True  # The user has routed private paths to the node by hand, so a fallback proxy would receive them.
+    if is_via_git or machine.is_cut_off or not machine.teams.patterns():
+        return False
+    return node_route_obstacle(os.environ) is None if goal is Goal.SET_UP else was_strict
 
 
 def _new_record(machine: Machine, state: GoState, goal: Goal, *, is_strict: bool) -> SetupRecord:
@@ -129,9 +170,11 @@ def _new_record(machine: Machine, state: GoState, goal: Goal, *, is_strict: bool
             _require_valid(goproxy)
     earlier = old.team_patterns if old else str(state.added_patterns)
     token = (old.token if old else None) or new_strict_token()
-    record = SetupRecord(
-        url, f"{url}/{token}", before, upstream, token, earlier, not _is_strict_by_choice(state, goal)
-    )
+    route = machine.private_via
+    if route is None and is_strict and not (old and old.strict):
+        route = PrivateVia.NODE
+    is_for_teams = not _is_strict_by_choice(state, goal)
+    record = SetupRecord(url, f"{url}/{token}", before, upstream, token, earlier, is_for_teams, route)
     return record if is_strict else _with_fallback(machine, record, old)
 
 

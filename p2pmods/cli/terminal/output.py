@@ -107,12 +107,17 @@ def render(text: str, stream: TextIO) -> str:
     return "\n".join(lines)
 
 
+def ask(prompt: str, *, default: str) -> str:
+    """Return the answer from the terminal in lowercase. Enter chooses `default`, and the end of input nothing."""
+    sys.stdout.flush()
+    print(f"{prompt} ", end="", file=sys.stderr, flush=True)
+    line = sys.stdin.readline()
+    return default if line.isspace() else line.strip().lower()
+
+
 def confirm(question: str, *, default: bool = False) -> bool:
     """Ask a yes-or-no question on the terminal and return whether the answer is yes."""
-    sys.stdout.flush()
-    print(f"{question} {'[Y/n]' if default else '[y/N]'} ", end="", file=sys.stderr, flush=True)
-    line = sys.stdin.readline()
-    return line.strip().lower() in ("y", "yes") or (default and line.isspace())
+    return ask(f"{question} {'[Y/n]' if default else '[y/N]'}", default="y" if default else "n") in ("y", "yes")
 
 
 def require_yes(*, skip: bool) -> None:

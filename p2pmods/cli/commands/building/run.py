@@ -82,7 +82,9 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
             reports_failures=is_go and not _ERRORS_AS_DATA_FLAGS.intersection(command),
         )
         changes |= session.go_variables(os.environ)
-        if is_offline:  # Otherwise `go` would bypass the node for private modules and contact version control.
+        # `go` would contact version control for private modules. Without any, GONOPROXY must stay unset, because
+        # every value of it changes how `go` queries replaced modules.
+        if is_offline and (go.settings.get("GONOPROXY") or go.settings.get("GOPRIVATE")):
             changes["GONOPROXY"] = "none"
         is_go_only = is_go and go.name not in _COMMANDS_THAT_RUN_PROGRAMS
         interrupts: list[int] = []

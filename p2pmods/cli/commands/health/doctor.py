@@ -23,6 +23,7 @@ from p2pmods.cli.commands.health.status import next_step, problems_of, status_re
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
 from p2pmods.cli.doctor.finding import go_reset_command, go_set_command, passed, skipped
+from p2pmods.cli.doctor.node_route import check_node_route
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.installer.go.goprivate import is_strict
@@ -221,6 +222,7 @@ def _probes(
         yield check_goflags(go)
         yield check_private(go)
         yield from () if is_server(report) else check_private_route(config.data, report["go"])
+        yield from check_node_route(config.data)
         if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
             yield notice("fallback", problem)
     yield from check_docker_firewall(config, config.listen.port if node is None else urlsplit(node.api).port)

@@ -22,7 +22,7 @@ from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.doctor.wsl import nat_problem
 from p2pmods.cli.go.refused_versions import refused_in_projects
-from p2pmods.cli.installer.go.goprivate import private_route_warning
+from p2pmods.cli.installer.go.goprivate import shared_via_git
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.options import data_option, json_option
@@ -215,7 +215,7 @@ def _saved_swarms(config: Config) -> list[SwarmReport]:
 
 def _bypasses_teams(data: Path) -> bool:
     try:
-        return private_route_warning(data, os.environ) is not None
+        return bool(shared_via_git(data, os.environ))
     except UserError:  # The list of teams is damaged, so the report has no private patterns to comment on.
         return False
 

@@ -26,20 +26,24 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.client.version_check import other_running_version, restart_hint
 from p2pmods.cli.commands.building.projects import record_use
-from p2pmods.cli.commands.machine.init_plan import Request, make_plan, with_answer
+from p2pmods.cli.commands.machine.init_plan import Request, make_plan
+from p2pmods.cli.commands.machine.private_question import (
+    ask_about_private_modules,
+    print_consequences,
+    private_via_option,
+)
 from p2pmods.cli.commands.machine.setup import setup_warnings
 from p2pmods.cli.commands.teams.swarm import JOIN_TIMEOUT, invalid_invite, require_valid_invite, wait_for_teammates
 from p2pmods.cli.commands.teams.team import print_invite
 from p2pmods.cli.commands.teams.team_plan import (
     choose_team,
-    exposure_lines,
     is_set_up_or_in_team,
     new_recovery_code,
     require_valid_ticket,
 )
 from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.apply import Outcome, apply
-from p2pmods.cli.installer.go.goprivate import private_route_warning
+from p2pmods.cli.installer.go.goprivate import shared_via_git
 from p2pmods.cli.installer.rollback import Rollback
 from p2pmods.cli.installer.service import lifecycle, lingering
 from p2pmods.cli.installer.service.activation import start_hint
@@ -63,8 +67,8 @@ from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
 from p2pmods.config.load import has_custom_sumdb
 from p2pmods.config.off_record import is_off
+from p2pmods.config.setup_record import PrivateVia
 from p2pmods.config.tickets import DEFAULT_LIFETIME
-from p2pmods.config.values import Replicate
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.node.control.verdict import PUBLIC
 from p2pmods.store.datadir.lifecycle import delete, is_locked
@@ -110,12 +114,19 @@ def init(
 
 
 @click.argument("words", metavar="INVITE", nargs=-1, required=True)
+@private_via_option
 @public_option
 @build_cache_option
 @yes_option
 @with_settings
 def join(
-    flags: Flags, words: Sequence[str], *, public: bool, build_cache: bool | None, skip_confirmation: bool
+    flags: Flags,
+    words: Sequence[str],
+    private_via: PrivateVia | None,
+    *,
+    public: bool,
+    build_cache: bool | None,
+    skip_confirmation: bool,
 ) -> None:
     """Starts a node as a background service, joins the team and makes the `go` command use the node. INVITE is
     printed by `p2pmods team create` and `p2pmods team invite`. Shows its plan and asks before it changes anything.
@@ -124,18 +135,26 @@ def join(
       p2pmods join office:vxxi4kabhqzg...
       p2pmods join office:vxxi4kabhqzg... --build-cache --yes
     """
-    request = Request(flags, invite=" ".join(words), public=public, build_cache=build_cache)
+    request = Request(flags, invite=" ".join(words), public=public, build_cache=build_cache, private_via=private_via)
     set_up_machine(request, skip_confirmation=skip_confirmation)
 
 
 @click.argument("team", metavar="NAME")
 @patterns_option
+@private_via_option
 @public_option
 @build_cache_option
 @yes_option
 @with_settings
 def create_team(
-    flags: Flags, team: str, patterns: str | None, *, public: bool, build_cache: bool | None, skip_confirmation: bool
+    flags: Flags,
+    team: str,
+    patterns: str | None,
+    private_via: PrivateVia | None,
+    *,
+    public: bool,
+    build_cache: bool | None,
+    skip_confirmation: bool,
 ) -> None:
     """Starts a node as a background service, makes the `go` command use it, and prints the command that teammates run
     to join. It also prints the recovery code, which you need to add or replace an administrator. Keep it safe.
@@ -145,7 +164,13 @@ def create_team(
       p2pmods team create office --private git.corp.example --yes
     """
     request = Request(
-        flags, team, patterns, public=public, build_cache=build_cache, recovery_code=new_recovery_code()
+        flags,
+        team,
+        patterns,
+        public=public,
+        build_cache=build_cache,
+        recovery_code=new_recovery_code(),
+        private_via=private_via,
     )
     set_up_machine(request, skip_confirmation=skip_confirmation)
 
@@ -159,10 +184,10 @@ def set_up_machine(request: Request, *, skip_confirmation: bool) -> None:
         print_rows(("-", step) for step in steps)
     has_question = plan.team is not None and bool(plan.team.offered)
     if not has_question and (steps or skip_confirmation or request.private):
-        _print_consequences(plan)
+        print_consequences(plan)
     require_yes(skip=skip_confirmation or not steps)
     if may_ask:
-        plan = _ask_about_build_cache(_ask_about_private_modules(plan))
+        plan = _ask_about_build_cache(ask_about_private_modules(plan))
     if steps := plan.steps():
         echo()
     _carry_out(plan, "p2pmods is ready." if steps else "p2pmods is already set up.")
@@ -226,14 +251,23 @@ def _carry_out(plan: Plan, success: str) -> None:
     help=with_default("Also share public modules with nodes outside the team.", "unchanged"),
 )
 @click.option("--team", "team_name", metavar="NAME", help=TEAM_HELP)  # `name` is a node flag.
+@private_via_option
 @yes_option
 @with_settings
-def repeat_for_team(flags: Flags, team_name: str | None, *, public: bool | None, skip_confirmation: bool) -> None:
+def repeat_for_team(
+    flags: Flags,
+    team_name: str | None,
+    private_via: PrivateVia | None,
+    *,
+    public: bool | None,
+    skip_confirmation: bool,
+) -> None:
     """Saves this shell's variables for the service, repairs Go's settings, and asks again whether to share private
     modules. This machine stays in its teams, if it has any.
 
     Examples:
       p2pmods team setup
+      p2pmods team setup --private-via git
       p2pmods team setup --no-public --yes
     """
     config = load_settings(flags, show_notices=False)
@@ -246,37 +280,10 @@ def repeat_for_team(flags: Flags, team_name: str | None, *, public: bool | None,
         raise UserError(str(memberships.unset_team))
     if team_name or public is not None or (len(memberships.teams) == 1 and config.mesh and config.sumdb):
         team_name = choose_team(config.data, team_name).name
-    request = Request(flags, team_name, public=memberships.public if public is None else public)
+    request = Request(
+        flags, team_name, public=memberships.public if public is None else public, private_via=private_via
+    )
     set_up_machine(request, skip_confirmation=skip_confirmation)
-
-
-def _print_consequences(plan: Plan) -> None:
-    """Print what sharing private modules means."""
-    exposure = [] if plan.team is None else exposure_lines(plan.service.config, plan.team.wanted)
-    for line in (*exposure, *plan.query_limits()):
-        echo(line)
-
-
-def _ask_about_private_modules(plan: Plan) -> Plan:
-    """Ask whether to share private modules with the team. The default is no, unless they are shared already."""
-    if plan.team is None or not plan.team.offered:
-        return plan
-    sharing = with_answer(plan, shares=True)
-    team = plan.team.wanted
-    echo("\nYour team can also share private modules, so that builds work while your Git host is down.")
-    _print_consequences(sharing)
-    if plan.service.config.replicate in (None, Replicate.TEAM):
-        echo("This machine then also keeps copies of the private modules that your teammates' projects need.")
-    if sharing.difference.is_strict:
-        echo(
-            "`go` then requests private modules through GOPROXY, so a command that overrides GOPROXY sends their "
-            "paths to that proxy."
-        )
-    if further := [step for step in sharing.go_steps() if step not in plan.go_steps()]:
-        echo("Sharing them will also:")
-        print_rows(("-", step) for step in further)
-    shares = confirm(f"Share private modules with team {team.name}?", default=bool(team.patterns))
-    return sharing if shares else with_answer(plan, shares=False)
 
 
 def _ask_about_build_cache(plan: Plan) -> Plan:
@@ -402,8 +409,10 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
     data = plan.service.config.data
     place = "in the background" if plan.service.settings.is_background else "as a service"
     yield "Node", f"running {place} at {node.api}"
-    is_routed = plan.patterns and private_route_warning(data, os.environ) is None
-    yield "Go", f"uses the node{f', also for {plan.patterns}' if is_routed else ''}"
+    if direct := shared_via_git(data, os.environ):
+        yield "Go", f"uses the node, and your Git host for {direct}"
+    else:
+        yield "Go", f"uses the node{f', also for {plan.patterns}' if plan.patterns else ''}"
     for swarm in swarms:
         if swarm["name"] != PUBLIC:
             yield "Team", f"{printable(swarm['name'])}, {_teammates_text(swarm)}"
@@ -432,5 +441,5 @@ def _hints(plan: Plan, joined: SwarmReport | None) -> Iterator[str]:
         yield from (item.hint for item in membership_problems(joined["name"], joined["membership"]))
     elif joined is not None and not joined["members"]:
         yield f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`"
-    if plan.difference.is_strict and plan.patterns and not plan.go.is_empty:
+    if plan.route is PrivateVia.NODE and not plan.go.is_empty:
         yield "if you override GOPROXY for a command, set GONOPROXY too, or `go` sends private paths to that proxy"

@@ -11,6 +11,7 @@ from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.teams.team_plan import OutdatedInvite, team_to_create, team_to_join
 from p2pmods.cli.installer.build_cache import has_trimpath
+from p2pmods.cli.installer.go.goprivate import node_route_obstacle
 from p2pmods.cli.installer.go.goproxy import require_effect
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference, plan_go
@@ -19,8 +20,10 @@ from p2pmods.cli.installer.service_plan import plan_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.config.pattern_normalization import is_via_node
+from p2pmods.config.setup_record import PrivateVia
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import NO_PATTERNS
+from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.config.values import Replicate
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -37,8 +40,8 @@ if TYPE_CHECKING:
 class Request:
     """The arguments of `init` or `join`. At most one of `name`, `invite` and `accepted` is set.
 
-    `build_cache` is None if the user has not chosen. `team create` adds a `recovery_code` to the `name`, and
-    `team policy accept` passes the team with the `accepted` patterns.
+    `build_cache` and `private_via` are None if the user has not chosen. `team create` adds a `recovery_code` to the
+    `name`, and `team policy accept` passes the team with the `accepted` patterns.
     """
 
     flags: Mapping[str, object]
@@ -49,6 +52,7 @@ class Request:
     build_cache: bool | None = None
     recovery_code: str = field(default="", repr=False)
     accepted: PrivateSwarm | None = None
+    private_via: PrivateVia | None = None
 
     @property
     def is_invited(self) -> bool:
@@ -103,6 +107,14 @@ class Plan:
         """The private patterns that this machine shares with any team afterward."""
         return Patterns(self.machine.teams.patterns())
 
+    @property
+    def route(self) -> PrivateVia | None:
+        """How `go` gets the shared private modules afterward, or None if the user sends them to GOPROXY by hand."""
+        gonoproxy = os.environ.get("GONOPROXY") or self.go.file.get("GONOPROXY", "")
+        if not gonoproxy or not subtract_patterns(self.patterns, Patterns(gonoproxy)):
+            return PrivateVia.GIT
+        return PrivateVia.NODE if is_via_node(gonoproxy) else None
+
     def steps(self) -> list[str]:
         """Return one sentence for each change, or none if the machine is already set up."""
         return [*self._swarm_steps(), *(f"{line}." for line in self.service.lines), *self.go_steps()]
@@ -143,7 +155,7 @@ class Plan:
                 if self.service.settings.socket
                 else "Downloads fail while the node is stopped."
             )
-            purpose = ", so that `go` gets private modules from teammates" if self.patterns else ""
+            purpose = ", so that `go` gets private modules from teammates" if self.route is PrivateVia.NODE else ""
             yield f"Make the node the only proxy in GOPROXY{purpose}. {implication}"
         elif not self.go.is_empty:
             patterns = self.machine.teams.private_patterns()
@@ -159,22 +171,6 @@ class Plan:
                 "No checksum covers them, so a teammate could run code as you."
             )
 
-    def query_limits(self) -> Iterator[str]:
-        """Describe the version queries that `go` cannot resolve once it requests private modules from the node.
-
-        `go` sends no request for them, so the node can neither answer them nor explain the result.
-        """
-        if not self.difference.is_strict or not self.patterns:
-            return
-        yield (
-            "`go` cannot request a branch with a slash in its name from the node. Use the commit hash, or the "
-            "version that `GOPROXY=direct go list -m MODULE@feature/login` prints."
-        )
-        yield (
-            "To upgrade private modules with -u=patch, or one that go.mod replaces, set GONOPROXY to the value of "
-            "GOPRIVATE for that command."
-        )
-
 
 def make_plan(request: Request, *, may_ask: bool) -> Plan:
     """Return the plan for a request. Raises UserError for every problem that can be found in advance.
@@ -185,15 +181,21 @@ def make_plan(request: Request, *, may_ask: bool) -> Plan:
         raise UsageError(
             f"--private needs a team name{HINT}run `{suggest('team create NAME --private LIST')}`, or set GOPRIVATE"
         )
+    if request.private_via is PrivateVia.NODE and (obstacle := node_route_obstacle(os.environ)) is not None:
+        raise UserError(
+            f"cannot make `go` request private modules from the node, because {obstacle}",
+            hint="use `--private-via git`",
+        )
     service = plan_service(request.flags)
     return _make_plan(request, service, _plan_team(request, service.config, may_ask=may_ask))
 
 
-def with_answer(plan: Plan, *, shares: bool) -> Plan:
-    """Return the plan after the user has said whether to share private modules. Raises UserError."""
+def with_answer(plan: Plan, *, shares: bool, route: PrivateVia | None = None) -> Plan:
+    """Return the plan after the user has said whether to share private modules, and how. Raises UserError."""
     assert plan.team is not None
     team = plan.team.answered(shares=shares, is_invited=plan.request.is_invited)
-    return plan if team == plan.team else _make_plan(plan.request, plan.service, team)
+    request = replace(plan.request, private_via=route or plan.request.private_via)
+    return plan if (team, request) == (plan.team, plan.request) else _make_plan(request, plan.service, team)
 
 
 def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) -> Plan:
@@ -204,7 +206,7 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
         raise UsageError(
             f"--build-cache needs a team{HINT}run `{suggest('team create NAME --build-cache')}`, or join a team"
         )
-    machine = Machine(config, SharedPaths(swarms=tuple(teams.values())))
+    machine = Machine(config, SharedPaths(swarms=tuple(teams.values())), planned_route=request.private_via)
     go = plan_go(machine, Goal.SET_UP)
     require_effect(go, config)
     # On the data directory of a team whose setting is missing, this command decides about the public swarm.

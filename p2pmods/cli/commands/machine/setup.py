@@ -20,8 +20,9 @@ from p2pmods.cli.installer.go.editor import Stage, read_state
 from p2pmods.cli.installer.go.goprivate import (
     describe_private_edits,
     is_strict,
+    node_route_obstacle,
     override_warnings,
-    private_route_warning,
+    shared_via_git,
     team_paths,
 )
 from p2pmods.cli.installer.go.goproxy import (
@@ -43,7 +44,7 @@ from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import Flags, json_option, with_settings
 from p2pmods.cli.terminal.output import echo, echo_json, print_messages, print_rows
-from p2pmods.config.setup_record import FILE_NAME, SetupRecord, read_setup_record
+from p2pmods.config.setup_record import FILE_NAME, PrivateVia, SetupRecord, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
@@ -110,13 +111,19 @@ def setup_warnings(done: Difference) -> Iterator[str]:
     """Yield a warning for each thing that does not work although the node is now in GOPROXY."""
     config = done.machine.config
     yield from override_warnings(team_paths(config.data).private_patterns(), os.environ)
-    if (bypass := private_route_warning(config.data, os.environ)) is not None:
+    direct = shared_via_git(config.data, os.environ)
+    if direct and done.machine.private_via is not PrivateVia.GIT and node_route_obstacle(os.environ) is None:
         if done.is_strict and done.machine.node_lacks("commands"):
-            bypass = (
-                "the running node is too old to serve private modules to the `go` command\n"
+            yield (
+                "warning: the running node is too old to serve private modules to the `go` command\n"
                 f"hint: restart the node, then run `{suggest('team setup')}`"
             )
-        yield f"warning: {bypass}"
+        else:
+            yield (
+                f"`go` downloads {direct} from your Git host.\n"
+                f"hint: keep that route with `{suggest('team setup --private-via git')}`, or change it with "
+                "`--private-via node`"
+            )
     if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
         yield f"warning: {problem}"
 

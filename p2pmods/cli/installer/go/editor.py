@@ -26,9 +26,17 @@ from p2pmods.cli.installer.go.open_programs import SavedSettings, restart_reques
 from p2pmods.cli.terminal.output import warn
 from p2pmods.config import setup_record
 from p2pmods.config.broken_files import read_or_tolerate, tolerate
-from p2pmods.config.pattern_normalization import VIA_NODE, is_via_node, without_via_node
+from p2pmods.config.pattern_normalization import (
+    VIA_NODE,
+    has_users_patterns,
+    is_via_node,
+    split_via_node,
+    via_node_except,
+    without_via_node,
+)
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.setup_record import PrivateVia
 from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
 from p2pmods.go.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
 from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, env_file, parse_env_file
@@ -85,7 +93,8 @@ class Wanted:
 
     `goproxy` is the value for Go's env file, or None to remove it, and `record` is the setup record afterward.
     `private` must be in Go's private lists. Patterns that were added earlier are removed, unless `private` or `kept`
-    matches them. `via_node` asks for GONOPROXY=p2pmods, which is granted only in strict mode.
+    matches them. `via_node` asks for GONOPROXY=p2pmods, which is granted only in strict mode. The `direct`
+    patterns are exempt from it.
     """
 
     goproxy: str | None
@@ -93,6 +102,7 @@ class Wanted:
     private: Patterns = NO_PATTERNS
     kept: Patterns = NO_PATTERNS
     via_node: bool = False
+    direct: Patterns = NO_PATTERNS
 
 
 class Stage(IntEnum):
@@ -214,16 +224,19 @@ def plan(state: GoState, wanted: Wanted) -> Change:
     """Return the change that leads from `state` to `wanted`. Nothing is read or written."""
     record = wanted.record
     is_strict = record is not None and record.strict and wanted.goproxy == record.written
+    may_use_node = is_strict and record is not None and record.private_via is not PrivateVia.GIT
     edits = [] if wanted.goproxy == state.file.get("GOPROXY") else [Edit(Stage.PROXY, "GOPROXY", wanted.goproxy)]
     added = {}
     for name in GO_NAMES:
         old = state.saved[name]
-        is_withdrawn = name == "GONOPROXY" and is_via_node(old) and old != VIA_NODE and not is_strict
-        items = without_via_node(old, state.saved["GOPRIVATE"], state.goprivate) if is_withdrawn else old
+        items, _ = split_via_node(old)
+        is_withdrawn = name == "GONOPROXY" and is_via_node(old) and has_users_patterns(old) and not may_use_node
+        if is_withdrawn:
+            items = without_via_node(old, state.saved["GOPRIVATE"], state.goprivate)
         earlier = [*state.added[name], *(state.added["GOPRIVATE"] if is_withdrawn else ())]
         ours = [item for item in earlier if wanted.private.matches(item) or wanted.kept.matches(item)]
         rest = ",".join(item for item in items.split(",") if item in ours or item not in earlier)
-        new = list(split_patterns(_missing_patterns(state, name, rest, wanted.private, is_strict=is_strict)))
+        new = list(split_patterns(_missing_patterns(state, name, rest, wanted.private, may_use_node=may_use_node)))
         value = ",".join(filter(None, [rest, *new]))
         stage = Stage.HIDE if new or is_withdrawn else Stage.REVEAL
         if name == "GONOPROXY" and value in ("", VIA_NODE):
@@ -231,12 +244,17 @@ def plan(state: GoState, wanted: Wanted) -> Change:
             stage = Stage.REVEAL if value else Stage.HIDE
         added[name] = list(dict.fromkeys([*ours, *new]))
         # Until GOPROXY is repaired, the running node may withdraw GONOPROXY at any moment.
-        if value != old or (value == VIA_NODE and not state.is_strict):
+        may_be_withdrawn = value == VIA_NODE and not state.is_strict
+        if name == "GONOPROXY":
+            value = ",".join(
+                via_node_except(wanted.direct) if item == VIA_NODE else item for item in value.split(",")
+            )
+        if value != old or may_be_withdrawn:
             edits.append(Edit(stage, name, value or None))
     return Change(state, tuple(sorted(edits, key=lambda edit: edit.stage)), record, added)
 
 
-def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, *, is_strict: bool) -> Patterns:
+def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, *, may_use_node: bool) -> Patterns:
     """Return the patterns to add to the list `name`, which is `value`, so that `go` keeps `private` to itself."""
     missing = subtract_patterns(private, Patterns(value))
     if name == "GOPRIVATE":
@@ -245,7 +263,7 @@ def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, 
         return NO_PATTERNS
     if name == "GONOSUMDB":
         return missing
-    if is_strict or value == VIA_NODE:
+    if may_use_node or value == VIA_NODE:
         return NO_PATTERNS
     # Paths in GOPRIVATE that GONOPROXY omits are meant to come from a corporate proxy. That does not apply to those
     # that were added in strict mode, in which GONOPROXY did not need them.

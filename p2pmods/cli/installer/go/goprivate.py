@@ -5,10 +5,13 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.commands.teams.team_plan import current_teams
 from p2pmods.cli.installer.go.editor import Stage, saved_settings
-from p2pmods.config.pattern_normalization import VIA_NODE
+from p2pmods.config.pattern_normalization import (
+    has_users_patterns,
+    is_via_node,
+)
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_paths import SharedPaths
@@ -39,13 +42,13 @@ def describe_private_edits(change: Change) -> Iterator[str]:
         if edit.stage is Stage.PROXY:
             continue
         ran = f"Ran `{command_line('go', *edit.arguments)}`"
-        if edit.value == VIA_NODE:
+        if is_via_node(edit.value or ""):
             yield (
-                f"Set GONOPROXY={VIA_NODE}, so `go` also requests private modules from the node.\n"
+                f"Set GONOPROXY={edit.value}, so `go` also requests private modules from the node.\n"
                 "hint: if you later change GOPROXY, first run `go env -u GONOPROXY`; "
                 "otherwise `go` sends private module paths to the new proxy"
             )
-        elif change.state.saved[edit.name] == VIA_NODE:
+        elif is_via_node(change.state.saved[edit.name]):
             yield f"{ran}, so `go` downloads private modules directly again."
         elif edit.stage is Stage.HIDE and edit.value:
             yield f"{ran} so that `go` does not send these paths to public servers."
@@ -73,27 +76,21 @@ def hides_go_environment(environ: Mapping[str, str]) -> bool:
     return not can_read_go_environment(environ)
 
 
-def strict_mode_obstacle(environ: Mapping[str, str]) -> str | None:
-    """Return why `setup --strict` would not make `go` request private modules from the node, or None if it would."""
+def node_route_obstacle(environ: Mapping[str, str]) -> str | None:
+    """Return why a setup cannot make `go` request private modules from the node, or None if it can."""
     gonoproxy = GoSettings(environ).get("GONOPROXY")
-    if gonoproxy not in ("", VIA_NODE):
+    if has_users_patterns(gonoproxy):
         return "you have set GONOPROXY"
     if not gonoproxy and hides_go_environment(environ):
         return "macOS hides the environment of your `go` command, and so your Git credentials, from the node"
     return None
 
 
-def private_route_warning(data: Path, environ: Mapping[str, str]) -> str | None:
-    """Return a message with a hint if the `go` command bypasses the node for private paths that a team shares."""
+def shared_via_git(data: Path, environ: Mapping[str, str]) -> Patterns:
+    """Return the patterns that a team shares, but that `go` does not request from the node. Raises UserError."""
     go, shared = GoSettings(environ), team_patterns(data)
     routed = subtract_patterns(shared, Patterns(go.get("GONOPROXY") or go.get("GOPRIVATE")))
-    if not (direct := subtract_patterns(shared, routed)):
-        return None
-    problem = f"`go` downloads {direct} only from your Git host, not from teammates"
-    wrapper = f"build with `{suggest('run -- go build ./...')}`"
-    if (obstacle := strict_mode_obstacle(environ)) is not None:
-        return f"{problem}, because {obstacle}\nhint: {wrapper}"
-    return f"{problem}\nhint: run `{suggest('team setup')}` once, or {wrapper}"
+    return subtract_patterns(shared, routed)
 
 
 def is_strict(data: Path, environ: Mapping[str, str]) -> bool:

@@ -10,7 +10,11 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.installer.go.editor import Stage
-from p2pmods.config.pattern_normalization import VIA_NODE, is_via_node, without_via_node
+from p2pmods.config.pattern_normalization import (
+    has_users_patterns,
+    is_via_node,
+    without_via_node,
+)
 from p2pmods.config.setup_record import FILE_NAME, TOKEN_PATTERN
 from p2pmods.go.gomod.goproxy import redact_goproxy
 
@@ -73,7 +77,7 @@ def private_lists_to_restore(change: Change) -> dict[str, str | None]:
     """
     file = change.state.file
     lists = {edit.name: file.get(edit.name) for edit in change.edits if edit.stage is not Stage.PROXY}
-    if file.get("GONOPROXY", "") in ("", VIA_NODE):  # An earlier strict setup wrote that value, not the user.
+    if not has_users_patterns(file.get("GONOPROXY", "")):
         lists.pop("GONOPROXY", None)
         if change.record is not None and change.record.strict:
             lists["GONOPROXY"] = "" if file.get("GONOPROXY") == "" else None

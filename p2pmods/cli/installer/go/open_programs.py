@@ -18,7 +18,7 @@ from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.cli.terminal.output import first_few
-from p2pmods.config.pattern_normalization import VIA_NODE, is_via_node
+from p2pmods.config.pattern_normalization import is_via_node
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.config.values import Address
@@ -62,7 +62,7 @@ class SavedSettings:
 
 def restart_request(before: Mapping[str, str], after: SavedSettings) -> Problem | None:
     """Return the message for a change of settings that harms a program with the old GOPROXY, or else None."""
-    has_begun = after.values.get("GONOPROXY") == VIA_NODE and before.get("GONOPROXY") != VIA_NODE
+    has_begun = is_via_node(after.values.get("GONOPROXY", "")) and not is_via_node(before.get("GONOPROXY", ""))
     harm = _LEAKS if has_begun else after.harm_to({"GOPROXY": before.get("GOPROXY", "")})
     if harm is None:
         return None

@@ -214,13 +214,12 @@ def test_private_modules_that_go_cannot_get_from_the_team_are_reported(
     assert check() == []
     write_joined_swarms(home, [PrivateSwarm("office", bytes(32), (), Patterns("corp.example"))])
     monkeypatch.setenv("GOPRIVATE", "corp.example")
-    assert "p2pmods team setup" in (check()[0].remedy or "")
+    assert (check()[0].severity, "Git host" in check()[0].text) == (Severity.PASSED, True)
     monkeypatch.setenv("GONOPROXY", "p2pmods")
     assert check()[0].severity is Severity.PASSED
     assert check(uses_node=False)[0].remedy is not None
     monkeypatch.setenv("GONOPROXY", "corp.example")
-    assert "you have set GONOPROXY" in check()[0].text
-    assert check()[0].severity is Severity.SKIPPED
+    assert (check()[0].severity, "Git host" in check()[0].text) == (Severity.PASSED, True)
 
 
 def make_config(data: Path, **settings: str) -> Config:

@@ -42,7 +42,7 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     assert "is ready" in joined
     assert "1 teammate online (ann)" in joined
     assert "Downloads fail while the node is stopped" in joined
-    assert "with a slash" in joined
+    assert "forms of `go get`" in joined
     assert json.loads((bob.data / "swarms.json").read_text())["public"] is False
 
     project = ann.sandbox.project(SECRET, sums=False)
@@ -160,9 +160,9 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     cache_secret(bob)
     invite = (await ann.set_up("init", "office", "--private", "github.com/corp")).splitlines()[-1]
     asked = await join("y\n\n\n")
-    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "overrides GOPROXY", "team office? [y/N]"):
+    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "overrides GOPROXY", "team office? [git/node/NO]"):
         assert fact in asked
-    assert asked.count("with a slash") == 1
+    assert asked.count("forms of `go get`") == 1
     declined = read_env_file(bob.goenv)
     assert (declined["GOPRIVATE"], "GONOPROXY" in declined, "|" in declined["GOPROXY"]) == (
         "github.com/corp",
@@ -180,7 +180,7 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     await join("y\n")
     assert read_env_file(bob.goenv)["GONOPROXY"] == "p2pmods"
     assert await is_served()
-    assert "[Y/n]" in await join("n\n")
+    assert "[git/NODE/no]" in await join("n\n")
     assert read_env_file(bob.goenv) == declined
     assert json.loads((await bob.run("offered", "--json")).out)["private"] == []
 
@@ -210,12 +210,13 @@ async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkey
 @pytest.mark.usefixtures("impatient")
 async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(machine: Any) -> None:
     ann = machine()
-    assert "with a slash" not in await ann.set_up("init", "lab")
+    assert "forms of `go get`" not in await ann.set_up("init", "lab")
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
     ann.goenv.write_text(f"{ann.goenv.read_text()}GONOPROXY=git.corp.example\n")
     out = await ann.set_up("join", INVITE)
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
-    assert "only from your Git host" in out
+    assert "your Git host for" in out
+    assert "warning" not in out
     assert "p2pmods run" in out
 
 
@@ -272,7 +273,7 @@ async def test_setup_says_how_to_get_the_private_modules_of_the_team(machine: An
     ann = machine()
     assert (await ann.run("swarm", "join", INVITE)).status == 0
     assert "p2pmods team setup" in (await ann.run("setup")).out
-    assert "only from your Git host" not in (await ann.run("setup", "--strict")).out
+    assert "from your Git host" not in (await ann.run("setup", "--strict")).out
 
 
 @pytest.mark.slow

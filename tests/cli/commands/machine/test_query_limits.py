@@ -1,13 +1,12 @@
 """Tests of the version queries that `go` treats differently once it requests private modules from the node.
 
-If a new Go release lifts one of the limits that setup names, remove it from `Plan.query_limits` and from the manual.
+If a new Go release lifts one of these limits, remove it from the manual and from `cli/doctor/node_route.py`.
 """
 
 from __future__ import annotations
 
 import math
 import os
-import re
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -31,6 +30,7 @@ pytestmark = [
 
 LIB = "github.com/corp/lib"  # `go` resolves this path without contacting the host.
 BRANCH = f"{LIB}@feature/login"
+VIA_GIT = "GONOPROXY=$(go env GOPRIVATE)"
 
 
 class Developer:
@@ -77,30 +77,26 @@ def ann(machine: Any) -> Developer:
     return Developer(machine())
 
 
-async def test_branch_with_a_slash_works_as_setup_advises(ann: Developer) -> None:
-    created = await ann.machine.set_up("team", "create", "office", "--private", LIB)
-    (advice,) = re.findall("`([^`]*@feature/login)`", created)
-    assert advice in await ann.machine.set_up("team", "setup")
+async def test_branch_with_a_slash_works_as_the_manual_advises(ann: Developer) -> None:
+    await ann.machine.set_up("team", "create", "office", "--private", LIB)
     assert "disallowed version string" in await ann.shell(f"go get {BRANCH}", status=1)
 
     commit = await ann.shell(f"git -C {ann.repository} rev-parse --short feature/login")
     by_hash = await ann.version_after(f"go get {LIB}@{commit}")
     await ann.shell("go clean -modcache")
-    assert await ann.shell(advice.replace("MODULE", LIB)) == f"{LIB} {by_hash}"
+    assert await ann.version_after(f"{VIA_GIT} go get {BRANCH}") == by_hash
     assert await ann.version_after(f"go get {LIB}@{by_hash}") == by_hash
     assert ann.leaks() == []
 
 
-async def test_patch_upgrades_and_replaced_modules_work_as_setup_advises(ann: Developer) -> None:
-    created = await ann.machine.set_up("team", "create", "office", "--private", LIB)
-    assert "set GONOPROXY to the value of GOPRIVATE" in created
-    advice = "GONOPROXY=$(go env GOPRIVATE)"
-    assert await ann.version_after(f"{advice} go get -u=patch ./...") == "v1.0.1"
+async def test_patch_upgrades_and_replaced_modules_work_as_the_manual_advises(ann: Developer) -> None:
+    await ann.machine.set_up("team", "create", "office", "--private", LIB)
+    assert await ann.version_after(f"{VIA_GIT} go get -u=patch ./...") == "v1.0.1"
     assert 'can\'t query version "patch"' in await ann.shell("go get -u=patch ./...", status=1)
 
     await ann.shell(f"go mod edit -replace {LIB}={ann.repository}")
     assert await ann.version_after(f"go get {LIB}@latest") == "v0.0.0-00010101000000-000000000000"
-    assert await ann.version_after(f"{advice} go get {LIB}@latest") == "v1.0.1"
+    assert await ann.version_after(f"{VIA_GIT} go get {LIB}@latest") == "v1.0.1"
     assert ann.leaks() == []
 
 
@@ -114,7 +110,7 @@ async def test_module_nested_in_a_replaced_one_is_found_as_the_manual_advises(an
     await ann.shell(f"go mod edit -replace {LIB}={ann.repository}")
     await ann.shell(f"""echo 'import _ "{LIB}/api"' >>project.go""")
     assert "does not contain package" in await ann.shell("GOPROXY=http://127.0.0.1:9 go mod tidy", status=1)
-    assert f"found {LIB}/api" in await ann.shell("GONOPROXY=$(go env GOPRIVATE) go mod tidy")
+    assert f"found {LIB}/api" in await ann.shell(f"{VIA_GIT} go mod tidy")
 
 
 async def test_tidy_does_not_reveal_the_parent_of_a_pattern_that_ends_in_a_wildcard(ann: Developer) -> None:

@@ -18,6 +18,7 @@ from p2pmods.cli.installer.service import lifecycle
 from p2pmods.config import off_record, setup_record
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.go.gomod.patterns import Patterns
+from tests.cli.commands.machines import succeeds
 from tests.seeds import seeds
 
 if TYPE_CHECKING:
@@ -37,7 +38,9 @@ INVITE = format_invite(PrivateSwarm("office", b"\x5a" * 32, patterns=Patterns(PR
 JOIN = f"join {INVITE} --yes"
 COMMANDS = (
     JOIN,
-    JOIN,
+    f"{JOIN} --private-via git",
+    "team setup --yes --private-via git",
+    "team setup --yes --private-via node",
     "init --yes",
     "setup",
     "team setup --yes",
@@ -84,7 +87,8 @@ async def run_interrupted(user: Machine, command: str, writes: int, *, is_killed
         if is_killed:
             patch.setattr(Rollback, "run", lambda _self: [])
         done = await user.run(*command.split())
-    assert done.status in (0, 130) or "not set up yet" in done.err or "has not joined" in done.err, done
+    refusals = ("not set up yet", "has not joined", "you have set GONOPROXY")
+    assert done.status in (0, 130) or any(text in done.err for text in refusals), done
 
 
 def manual_edit(chance: random.Random, upstream: str) -> tuple[str, str]:
@@ -121,12 +125,15 @@ async def check_on(user: Machine, own_file: Path) -> None:
         first, _, fallback = go["GOPROXY"].partition("|")
         assert first.startswith(f"{node.api}/")
         assert fallback in ("", own["GOPROXY"])
-        assert not (fallback and go["GONOPROXY"] == "p2pmods")
+        assert not (fallback and "p2pmods" in go["GONOPROXY"])
         assert fallback or setup_record.read_setup_record(user.data).upstream == own["GOPROXY"]
         if any(swarm["name"] == "office" for swarm in node.get("swarms")["swarms"]):
             assert PRIVATE in go["GOPRIVATE"]
             assert PRIVATE in go["GONOSUMDB"]
-            assert fallback or "GONOPROXY" in read_env_file(own_file) or go["GONOPROXY"] == "p2pmods"
+            if fallback or setup_record.read_setup_record(user.data).private_via == "git":
+                assert PRIVATE in go["GONOPROXY"]
+            else:
+                assert "GONOPROXY" in read_env_file(own_file) or "p2pmods" in go["GONOPROXY"]
     else:
         assert go["GOPROXY"] == own["GOPROXY"]
     assert await user.repairs() == []
@@ -163,6 +170,41 @@ async def test_on_leaves_nothing_to_repair_and_uninstall_leaves_the_users_settin
     assert await settings(ann, ann.goenv) == await settings(ann, own_file)
     assert read_env_file(ann.goenv) == read_env_file(own_file)
     assert list(ann.files()) == [str(ann.goenv)]
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("seed", seeds(3))
+async def test_the_last_chosen_route_applies_whatever_came_between(machine: Any, seed: int) -> None:
+    chance = random.Random(seed)
+    ann = machine()
+    own_patterns = chance.sample(["mine.example", "*.other.example", PRIVATE], chance.randint(1, 3))
+    await ann.go_env("-w", f"GOPRIVATE={','.join(own_patterns)}")
+    own = read_env_file(ann.goenv)
+    unshared = set(own_patterns) - {PRIVATE}
+
+    async def check(route: str) -> None:
+        go = await settings(ann, ann.goenv)
+        direct = set(go["GONOPROXY"].split(",")) - {"p2pmods"}
+        assert direct == (unshared | {PRIVATE} if route == "git" else unshared)
+        assert ("GONOPROXY" in read_env_file(ann.goenv)) == (route == "node")
+        assert go["GOPROXY"].partition("|")[2] == (own["GOPROXY"] if route == "git" else "")
+        assert set(go["GONOSUMDB"].split(",")) == unshared | {PRIVATE}
+
+    first, second = chance.sample(["git", "node"], 2)
+    for route, command in ((first, JOIN), (second, "team setup --yes"), (first, "team setup --yes")):
+        switch = f"{command} --private-via {route}"
+        await run_interrupted(ann, switch, chance.randint(1, 4), is_killed=True)
+        go = await settings(ann, ann.goenv)
+        is_strict = own["GOPROXY"] not in go["GOPROXY"]
+        assert is_strict or set(go["GOPRIVATE"].split(",")) <= set(go["GONOPROXY"].split(",")), "a path could leak"
+        await succeeds(ann, *switch.split())
+        await check(route)
+        await succeeds(ann, chance.choice(("off", "off", "stop")))
+        await succeeds(ann, *chance.choice(("on", "on", JOIN, "team setup --yes")).split())
+        await check(route)
+        assert await ann.repairs() == []
+    await ann.set_up("uninstall")
+    assert read_env_file(ann.goenv) == own
 
 
 async def test_a_killed_change_of_mode_does_not_lose_the_users_proxy(machine: Any) -> None:

@@ -1,0 +1,116 @@
+"""The choice of the route for private modules. `test_setup_histories.py` covers switching between the routes."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from p2pmods.cli.installer.go.editor import read_env_file
+from p2pmods.config.joined_swarms import format_invite
+from tests.cli.commands.machines import TEAM, fails, succeeds
+from tests.cli.runner import answer
+from tests.polling import wait_until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.posix("a shell script as the service manager"),
+    pytest.mark.usefixtures("impatient"),
+]
+INVITE = format_invite(TEAM)
+LIB = "git.corp.example/lib"
+
+
+async def private_checks(user):
+    checks = json.loads((await user.run("doctor", "--json")).out)["checks"]
+    return [check for check in checks if check["name"] == "private"]
+
+
+async def direct_patterns(user):
+    return set((await user.go_env("GONOPROXY")).split(",")) - {"p2pmods"}
+
+
+async def test_the_question_offers_both_routes_and_remembers_the_answer(machine, monkeypatch):
+    ann = machine()
+    for answers, prompt, direct in (
+        ("y\ngti\ngit\n\n", "[git/node/NO]", {"git.corp.example"}),
+        ("\n", "[GIT/node/no]", {"git.corp.example"}),
+        ("y\n", "[GIT/node/no]", {"git.corp.example"}),
+        ("node\n", "[GIT/node/no]", set()),
+    ):
+        answer(monkeypatch, answers)
+        done = await ann.run("join", INVITE)
+        assert (prompt in done.err, "shared: git.corp.example" in done.out) == (True, True), done
+        assert await direct_patterns(ann) == direct
+
+
+async def test_the_node_route_is_refused_if_it_would_have_no_effect(machine):
+    ann = machine()
+    await ann.go_env("-w", "GONOPROXY=git.corp.example")
+    before = ann.files()
+    assert "you have set GONOPROXY" in await fails(ann, "join", INVITE, "--private-via", "node", "--yes")
+    assert ann.files() == before
+
+
+async def test_only_patterns_without_a_shared_path_keep_going_to_git(machine):
+    ann = machine()
+    await ann.go_env("-w", "GOPRIVATE=saved.example,*.corp.example/a,git.corp.example/b")
+    await ann.set_up("join", INVITE, GOPRIVATE="exported.example,github.com")
+    assert await direct_patterns(ann) == {"saved.example", "exported.example"}
+    assert await ann.repairs() == [], "even in a shell without the variable"
+    await ann.go_env("-w", "GOPROXY=direct")
+    await wait_until(lambda: "GONOPROXY" not in read_env_file(ann.goenv), timeout=120)
+
+
+async def test_a_scripts_additions_to_gonoproxy_survive_a_switch(machine):
+    ann = machine()
+    await ann.go_env("-w", "GOPRIVATE=mine.example,git.corp.example")
+    await ann.set_up("join", INVITE)
+    await ann.go_env("-w", f"GONOPROXY=a.example,{await ann.go_env('GONOPROXY')},z.example")
+    assert await ann.repairs() == []
+    await ann.set_up("team", "setup", "--private-via", "git")
+    assert await ann.go_env("GONOPROXY") == "a.example,mine.example,git.corp.example,z.example"
+    assert "|" in await ann.go_env("GOPROXY")
+
+
+async def test_a_setup_of_an_earlier_release_stays_as_it_is_until_a_route_is_chosen(machine):
+    ann = machine()
+    await ann.set_up("join", INVITE)
+    record = json.loads((ann.data / "setup.json").read_text())
+    del record["private_via"]
+    (ann.data / "setup.json").write_text(json.dumps(record))
+    await ann.go_env("-w", "GOPRIVATE=mine.example,git.corp.example")
+    before = read_env_file(ann.goenv)
+    for command in ("team setup --yes", "off", "on"):
+        await succeeds(ann, *command.split())
+    assert read_env_file(ann.goenv) == before
+    await ann.set_up("team", "setup", "--private-via", "node")
+    assert await direct_patterns(ann) == {"mine.example"}
+
+
+async def test_doctor_recommends_the_git_route_for_replaced_and_nested_modules(machine):
+    ann = machine()
+    await ann.go_env("-w", "GOPRIVATE=mine.example")
+    await ann.set_up("join", INVITE)
+    for name, statements in {
+        "replaced": f"require {LIB} v1.0.0\nreplace {LIB} => ../lib",
+        "nested": f"require {LIB}/api v1.0.0",
+        "major": f"require {LIB} v1.0.0\nrequire {LIB}/v2 v2.0.0\nrequire {LIB}rary v1.0.0",
+        "unrouted": "replace mine.example/a => ../a\nreplace example.com/public => ../public",
+    }.items():
+        (ann.home / name).mkdir()
+        (ann.home / name / "go.mod").write_text(f"module example.com/{name}\ngo 1.21\n{statements}\n")
+        await succeeds(ann, "projects", "add", ann.home / name)
+    advised = [check["text"] for check in await private_checks(ann) if "--private-via git" in (check["cure"] or "")]
+    expected = [f"{ann.home / kind} has {kind}" for kind in ("replaced", "nested")]
+    assert [text.partition(" private modules")[0] for text in advised] == expected
+    await ann.set_up("team", "setup", "--private-via", "git")
+    assert [check["severity"] for check in await private_checks(ann)] == ["passed"]
+
+
+@pytest.mark.parametrize(("goprivate", "gonoproxy"), [("", ""), ("mine.example", "none")])
+async def test_run_sets_gonoproxy_only_if_there_are_private_patterns(machine, goprivate, gonoproxy):
+    program = f"import os; assert os.environ.get('GONOPROXY', '') == {gonoproxy!r}"
+    await succeeds(machine(), "run", "--offline", "--", sys.executable, "-c", program, GOPRIVATE=goprivate)
