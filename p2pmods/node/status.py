@@ -11,7 +11,7 @@ from p2pmods import __version__
 from p2pmods.mesh.report import peer_summary
 from p2pmods.node.control.get_and_check import is_now_cached
 from p2pmods.node.control.health import attention, find_problems, open_to, settings_report
-from p2pmods.node.control.verdict import go_report, verdict
+from p2pmods.node.control.verdict import go_status, verdict
 from p2pmods.node.health import health_report
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 
@@ -95,7 +95,6 @@ class StatusReporter:
         if self.api.server.docker is not None:
             report["docker"] = self.api.server.docker.report()
         report["open_to"] = open_to(replace(config, listen=replace(config.listen, port=self.context.port)), report)
-        go = self.go_sessions.saved_settings
-        report["go"] = go_report(config.data, go.get("GOPROXY"), self.context.url, go.get("GONOPROXY"))
+        report["go"] = go_status(config.data, self.go_sessions.saved_settings, report)
         report["verdict"] = verdict(report, attention(find_problems(report)))
         return report

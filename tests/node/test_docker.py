@@ -91,7 +91,7 @@ async def test_the_node_follows_the_bridge_and_status_says_so(world, bridges):
         return text in ((await docker_report(node))[key] or "")
 
     async def shown():
-        return "\n".join(summary_lines(await node.status(), "", bypasses_teams=False))
+        return "\n".join(summary_lines(await node.status(), ""))
 
     world.publish()
     bridges.append(None)

@@ -23,7 +23,7 @@ async def test_a_server_is_healthy_until_its_certificate_expires(tmp_path):
     ):
         report = await server.status()
     assert report["verdict"]["ok"]
-    assert any("https://127.0.0.1:" in line for line in summary_lines(report, "", bypasses_teams=False))
+    assert any("https://127.0.0.1:" in line for line in summary_lines(report, ""))
     report["https"]["expires"] = time.time() - 1
     assert [problem.text for problem in find_problems(report)] == ["the HTTPS certificate has expired"]
 
@@ -40,7 +40,7 @@ async def test_the_node_accepts_its_own_address_as_the_host(tmp_path, monkeypatc
         assert (await node.get("/-/api/v1/status", Host=own.replace("%eth0", ""), **token)).status_code == 200
         assert (await node.get("/-/api/v1/status", Host=own)).status_code == 401
         assert (await node.get("/-/api/v1/status", Host="other.example", **token)).status_code == 421
-        lines = summary_lines(await node.status(), "", bypasses_teams=False)
+        lines = summary_lines(await node.status(), "")
     assert any(line.startswith("LAN") and "open to clients with a token over HTTP" in line for line in lines)
 
 
@@ -49,7 +49,7 @@ async def test_the_lan_is_not_closed_while_guests_or_https_clients_are_served(tm
         report, config = await node.status(), node.node.config
 
     def shown(config):
-        return "\n".join(summary_lines({**report, "open_to": open_to(config, report)}, "", bypasses_teams=False))
+        return "\n".join(summary_lines({**report, "open_to": open_to(config, report)}, ""))
 
     assert "closed" in shown(config)
     assert "closed" not in shown(replace(config, tls_cert=tmp_path))

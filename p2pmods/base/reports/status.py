@@ -187,6 +187,7 @@ class GoReport(TypedDict):
     uses_node: bool  # whether the node is the first entry of GOPROXY
     strict: bool  # whether it is the only entry
     exposes_private: NotRequired[bool]  # whether GONOPROXY routes private paths to the node, but GOPROXY does not
+    via_git: NotRequired[str]  # the teams' private paths that `go` downloads from Git by itself, as patterns
     off: NotRequired[bool]  # present after `p2pmods off`, until `p2pmods on`
 
 

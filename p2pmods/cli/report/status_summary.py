@@ -29,7 +29,9 @@ from p2pmods.cli.terminal.output import (
     size,
     table,
 )
-from p2pmods.node.control.verdict import teams
+from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.verdict import git_outage_advice, shared_patterns, teams
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.status import AttentionItem, BucketReport, GoReport, HttpsReport, StatusReport
@@ -38,11 +40,10 @@ MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
 MAX_PATTERNS_LENGTH: Final = 60
 
 
-def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool) -> list[str]:
+def summary_lines(report: StatusReport, next_step: str) -> list[str]:
     """Format a report that has `go` and `verdict`.
 
-    `next_step` is the advice that goes with the verdict. `bypasses_teams` means that `go` does not request the teams'
-    private modules from the node.
+    `next_step` is the advice that goes with the verdict.
     """
     verdict = report["verdict"]
     is_spared = report["mesh"].get("code") == Code.LAST_RESORT
@@ -52,7 +53,8 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
         *docker_rows(report),
         ("Go", go_text(report["go"])),
         *labeled("Team", _team_texts(report)),
-        *_private_rows(report, bypasses_teams=bypasses_teams),
+        *_private_rows(report),
+        *git_outage_rows(report),
         *labeled("LAN", _lan_texts(report)),
         *([("Uploads", uploads_text(report["mesh"]))] if is_spared else []),
         *project_rows(report),
@@ -154,14 +156,30 @@ def _team_texts(report: StatusReport) -> list[str]:
     ] or ["none"]
 
 
-def _private_rows(report: StatusReport, *, bypasses_teams: bool) -> list[tuple[str, str]]:
-    patterns = ",".join(filter(None, (team.get("patterns") for team in teams(swarms_of(report)))))
+def _private_rows(report: StatusReport) -> list[tuple[str, str]]:
     details = [f"{count:,} cached"] if (count := report["held"].get("private")) else []
-    if not patterns:
+    if not shared_patterns(report):
         return [("Private modules", f"{text}, not shared") for text in details]
-    is_routed = report["go"]["uses_node"] and not bypasses_teams
-    details.append("shared with teammates" if is_routed else f"from teammates only with `{suggest('run')}`")
-    return [("Private modules", f"{printable(patterns, MAX_PATTERNS_LENGTH)} ({'; '.join(details)})")]
+    is_used = report["go"]["uses_node"]
+    details.append("shared with teammates" if is_used else f"from teammates only with `{suggest('run')}`")
+    return labeled("Private modules", route_texts(report, *details))
+
+
+def route_texts(report: StatusReport, *details: str) -> list[str]:
+    """Describe the teams' private paths, with one text for each route. `details` are added to the last one."""
+    via_git = Patterns(report["go"].get("via_git", ""))
+    via_proxy = subtract_patterns(shared_patterns(report), via_git)
+    proxy = "the node" if report["go"]["uses_node"] else "your proxy"
+    routes = [(paths, [f"via {name}"]) for paths, name in ((via_proxy, proxy), (via_git, "Git")) if paths]
+    for _, notes in routes[-1:]:
+        notes.extend(details)
+    return [f"{printable(str(paths), MAX_PATTERNS_LENGTH)} ({'; '.join(notes)})" for paths, notes in routes]
+
+
+def git_outage_rows(report: StatusReport) -> list[tuple[str, str]]:
+    """Return the row on an outage of the Git host. It is always shown, because the node cannot see one begin."""
+    advice = git_outage_advice(report["go"])
+    return [("If Git is down", advice)] if advice else []
 
 
 def _lan_texts(report: StatusReport) -> list[str]:

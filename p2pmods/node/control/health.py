@@ -26,7 +26,7 @@ from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.team_document import read_documents
 from p2pmods.config.values import is_loopback_host
 from p2pmods.node.control.team_health import access_problem, missing_policy_problem, policy_problems
-from p2pmods.node.control.verdict import is_available, teams
+from p2pmods.node.control.verdict import git_outage_advice, is_available, teams
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -257,6 +257,8 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
     }
     text = "the upstream is unreachable, so only cached modules and those of peers are available"
     advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
+    if meanwhile := git_outage_advice(report["go"]):
+        advice += f". Meanwhile, {meanwhile}"
     if host := next((host for host in failing if host.get("code") in hints), None):
         yield failed("upstream", f"{host['host']}: {host['reason']}", hints[host["code"]])
     elif health and health["captive"]:

@@ -12,17 +12,21 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.off_record import is_off
 from p2pmods.config.pattern_normalization import is_via_node
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.team_patterns import intersect_patterns, join_patterns
 from p2pmods.config.values import Address
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.reports.mesh import SwarmReport
     from p2pmods.base.reports.status import AttentionItem, GoReport, StatusReport, VerdictReport
+    from p2pmods.go.gocmd.settings import GoSettings
 
 PUBLIC: Final = "public"
 
@@ -51,6 +55,30 @@ def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") ->
     if is_off(data):
         go["off"] = True
     return go
+
+
+def go_status(data: Path, settings: GoSettings, report: StatusReport) -> GoReport:
+    """Return the `go` section for `report`, with the route of its teams' private modules."""
+    go = go_report(data, settings.get("GOPROXY"), report["api"], settings.get("GONOPROXY"))
+    go["via_git"] = str(intersect_patterns(shared_patterns(report), direct_patterns(settings)))
+    return go
+
+
+def direct_patterns(settings: GoSettings) -> Patterns:
+    """Return the paths that `go` requests from no proxy."""
+    return Patterns(settings.get("GONOPROXY") or settings.get("GOPRIVATE"))
+
+
+def shared_patterns(report: StatusReport) -> Patterns:
+    """Return the private paths that this machine shares with its teams."""
+    return join_patterns(*(Patterns(team.get("patterns") or "") for team in teams(report.get("swarms", []))))
+
+
+def git_outage_advice(go: GoReport) -> str:
+    """Say what works without the Git host, or return "" unless only private modules bypass the node."""
+    if not (go["uses_node"] and go.get("via_git")):
+        return ""
+    return f"builds of fetched commits work with plain `go`; everything else needs `{suggest('run -- go ...')}`"
 
 
 def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:

@@ -22,7 +22,6 @@ from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.doctor.wsl import nat_problem
 from p2pmods.cli.go.refused_versions import refused_in_projects
-from p2pmods.cli.installer.go.goprivate import shared_via_git
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.options import data_option, json_option
@@ -33,11 +32,13 @@ from p2pmods.cli.report.status_summary import (
     bucket_text,
     docker_hints,
     docker_rows,
+    git_outage_rows,
     go_text,
     https_text,
     node_text,
     problem_lines,
     project_rows,
+    route_texts,
     saved_text,
     summary_lines,
 )
@@ -73,7 +74,7 @@ from p2pmods.node.control.health import (
     unreported,
 )
 from p2pmods.node.control.team_health import saved_policy_problems
-from p2pmods.node.control.verdict import PUBLIC, go_report, is_server, is_untouched, teams, verdict
+from p2pmods.node.control.verdict import PUBLIC, go_status, is_server, is_untouched, teams, verdict
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -123,7 +124,7 @@ def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbo
     elif is_untouched(shown, shown["go"]):
         lines = [shown["verdict"]["text"], *hint_lines(advice)]
     else:
-        lines = summary_lines(shown, advice, bypasses_teams=_bypasses_teams(directory))
+        lines = summary_lines(shown, advice)
     for line in (*lines, *_stopped_docker_lines(report, directory), *_hint_to_agree(report, directory)):
         echo(line)
 
@@ -177,8 +178,7 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
             if is_stopped:
                 report["swarms"] = _saved_swarms(config)
                 report["open_to"] = open_to(config, report)
-    go = GoSettings(os.environ)
-    report["go"] = go_report(data, go.get("GOPROXY"), report["api"], go.get("GONOPROXY"))
+    report["go"] = go_status(data, GoSettings(os.environ), report)
     report["starts_on_demand"] = is_stopped and held_address(data) is not None
     report["verdict"] = verdict(report, attention(problems_of(report, data)))
     return report
@@ -211,13 +211,6 @@ def _saved_swarms(config: Config) -> list[SwarmReport]:
     is_public = saved.public and config.mesh and config.sumdb is not None and config.sumdb.is_public
     patterns = [(PUBLIC, "")] * is_public + [(name, str(team.patterns)) for name, team in saved.teams.items()]
     return [{"name": name, "members": 0, "address": None, "patterns": text} for name, text in patterns]
-
-
-def _bypasses_teams(data: Path) -> bool:
-    try:
-        return bool(shared_via_git(data, os.environ))
-    except UserError:  # The list of teams is damaged, so the report has no private patterns to comment on.
-        return False
 
 
 def next_step(report: StatusReport, data: Path) -> str:
@@ -267,6 +260,8 @@ def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
         ("ID", report["node_id"] or "not assigned yet"),
         ("Data directory", str(data)),
         ("Go", go_text(report["go"])),
+        *labeled("Private route", route_texts(report)),
+        *git_outage_rows(report),
     ]
 
 

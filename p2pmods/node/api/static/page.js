@@ -244,6 +244,11 @@ function drawSwarms() {
     patterns ? `Private modules: ${patterns.replaceAll(",", ", ")}` : "No private modules",
     ...teamNotes(teamReports.find((team) => team.name === name) ?? { invites: [] }),
   ]);
+  if (status.go.uses_node && status.go.via_git) {
+    const advice = `builds of fetched commits work with plain \`go\`; everything else needs \`${hint("run -- go ...")}\``;
+    const note = el("span", withCode(`If Git is down, ${advice}`));
+    rows.push(["Private route", `via Git for ${status.go.via_git.replaceAll(",", ", ")}`, note]);
+  } else if (status.go.uses_node && teams().some((team) => team.patterns)) rows.push(["Private route", "via the node"]);
   const open = live.swarms.find((swarm) => !swarm.team);
   if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
   else if (open) {

@@ -18,9 +18,10 @@ from p2pmods.cli.commands.sharing.peers_offered_pause import format_offered, for
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
+from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import attention, find_problems
 from p2pmods.node.control.store_reports import status_report
-from p2pmods.node.control.verdict import go_report, verdict
+from p2pmods.node.control.verdict import go_report, go_status, verdict
 from p2pmods.store.store import StoreStatistics
 from tests.cli.commands.cluster import MESH_ENV, Cluster
 from tests.cli.reports import row, squeezed
@@ -56,7 +57,7 @@ def running(**changes: Any) -> Any:
 
 
 def summary(report: Any) -> list[str]:
-    return summary_lines(report, "", bypasses_teams=False)
+    return summary_lines(report, "")
 
 
 def test_summary_starts_with_the_verdict_and_tells_teammates_from_other_peers() -> None:
@@ -241,3 +242,25 @@ async def test_savings_count_only_avoided_downloads_and_survive_a_restart(sandbo
         assert await saved_files() == 1
         assert (await sandbox.p2pmods("stop")).status == 0
     assert await saved_files() == 1
+
+
+@pytest.mark.parametrize(
+    ("gonoproxy", "via_git"),
+    [
+        ("", "corp.example"),
+        ("*.example", "corp.example"),
+        ("corp.example/lib,own.example", "corp.example/lib"),
+        ("p2pmods,own.example", ""),
+        ("none", ""),
+    ],
+)
+def test_either_private_route_is_healthy_and_explained(tmp_path, gonoproxy: str, via_git: str) -> None:
+    settings = GoSettings({"GOENV": "off", "GOPROXY": API, "GOPRIVATE": "corp.example", "GONOPROXY": gonoproxy})
+    go = go_status(tmp_path, settings, running())
+    assert go["via_git"] == via_git
+    assert running(go=go)["verdict"] == running()["verdict"]
+    text = "\n".join(summary(running(go=go)))
+    assert (f"{via_git} (via Git" in text) == ("run -- go" in text) == bool(via_git)
+    assert ("via the node" in text) == (via_git != "corp.example")
+    outage = running(go=go, upstream={"state": "offline"})["verdict"]["attention"][0]
+    assert ("fetched commits" in outage["hint"]) == bool(via_git)
