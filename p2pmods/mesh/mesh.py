@@ -37,6 +37,7 @@ from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined, Suspected
 from p2pmods.protocol.membership.table import MemberState
+from p2pmods.protocol.transfer.messages import GetUnsigned
 from p2pmods.protocol.transfer.survey_messages import Survey
 
 if TYPE_CHECKING:
@@ -238,7 +239,7 @@ class Mesh:
 
     def outdated(self) -> set[str]:
         """Return the linked peers that need an upgrade. One that only lacks surveys is asked in another way."""
-        return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - {Survey}}
+        return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - {Survey, GetUnsigned}}
 
     def suppliers(self) -> frozenset[str]:
         """Return the online peers, except the teammates that say that they are not uploading."""

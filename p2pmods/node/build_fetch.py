@@ -22,6 +22,7 @@ from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.fetch.peers.head_start import HeadStart
 from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
+from p2pmods.proxy.fetch.peers.unsigned_versions import UnsignedVersions
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.proxy.fetch.recent_failures import RecentFailures
 from p2pmods.proxy.fetch.search import Peers, Sources
@@ -181,7 +182,8 @@ def _build_peers(
         clock=time.time,
         monotonic=time.monotonic,
     )
-    private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, fetcher.meshes, limits=limits)
+    unsigned = UnsignedVersions(context.store, core.signers)
+    private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, unsigned, fetcher.meshes, limits=limits)
     head_start = HeadStart(context.background, context.limits.head_start)
     return Peers(
         head_start=head_start, fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache

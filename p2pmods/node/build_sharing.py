@@ -59,9 +59,7 @@ def build_sharing(
     store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
     key, peer_sumdb = core.key, sumdb.for_peers
     build_cache = _new_build_cache(context, core)
-    signer = ManifestSigner(
-        store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private, background
-    )
+    signer = ManifestSigner(store, fetch.fetcher, ingest.manifests, lambda: key.private, background)
     writer = _build_bucket_writer(context, core, sumdb, ingest, signer, bucket)
     reports = WithdrawalReports(
         fetch.block_check, swarms.meshes, fetch.local_files, writer, background, limits.policy

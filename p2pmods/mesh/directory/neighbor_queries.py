@@ -23,15 +23,17 @@ from p2pmods.protocol.transfer.messages import (
     NOT_HELD,
     GetCopiedManifest,
     GetManifest,
+    GetUnsigned,
     GetVersions,
     ManifestConflict,
     ManifestReply,
+    UnsignedReply,
     Versions,
 )
 from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
@@ -67,13 +69,14 @@ class NeighborVersions:
         self._policy = policy
         links.on(GetVersions, self._handle_request)
 
-    async def ask(self, path: str) -> list[str]:
+    async def ask(self, path: str, own: Sequence[str] = ()) -> list[str]:
         """Return the versions of a module that peers claim to have, as unvalidated strings.
 
         The lists are interleaved, starting with each peer's highest version, so that a peer that invents many
-        versions cannot crowd out those of another.
+        versions cannot crowd out those of another. `own` is one more list, in ascending order.
         """
         found = await (self._ask_neighbors(path) if self._policy.is_public else self._ask_team(path))
+        found.append(tuple(own))
         interleaved = chain.from_iterable(zip_longest(*map(reversed, found)))
         return [version for version in dict.fromkeys(interleaved) if version is not None]
 
@@ -122,7 +125,7 @@ EXTRA_MANIFESTS_TIMEOUT: Final = 0.25  # seconds for the remaining responses onc
 
 
 class TeamManifests:
-    """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own."""
+    """Exchanges the manifests and unsigned hashes of private modules. `peer_files` supplies this node's own."""
 
     def __init__(
         self, links: Links, holders: Holders, surveys: Surveys, policy: SharingPolicy, peer_files: FilesForPeers
@@ -134,6 +137,7 @@ class TeamManifests:
         self._peer_files = peer_files
         links.on(GetManifest, self._handle_request)
         links.on(GetCopiedManifest, self._handle_request)
+        links.on(GetUnsigned, self._handle_request)
         links.on(ManifestConflict, self._handle_conflict)
 
     async def ask(
@@ -145,26 +149,52 @@ class TeamManifests:
         and no survey starts. Neighbors are asked along with the likely holders, so that a conflict is noticed.
         """
         request = (GetCopiedManifest if with_copies else GetManifest)(module.path, module.version)
+
+        def on_answer(node: str, via: str, response: object) -> bool:
+            # The sender of a malformed manifest is banned, and a director could name anyone.
+            if not isinstance(response, ManifestReply) or not (node == via or _is_well_formed(response, module)):
+                return False
+            self._holders.remember(module, node)
+            return on_reply(node, response)
+
+        await self._ask(request, on_answer)
+
+    async def ask_unsigned(
+        self, module: ModuleVersion, on_reply: Callable[[str, UnsignedReply], bool], *, has_enough: bool = False
+    ) -> None:
+        """Like `ask`, for unsigned hashes. With `has_enough`, wait only long enough to notice a conflict."""
+
+        def on_answer(node: str, via: str, response: object) -> bool:
+            if not isinstance(response, UnsignedReply) or not all(map(self._policy.access.may_sign, (node, via))):
+                return False
+            self._holders.remember(module, node)
+            return on_reply(node, response)
+
+        with lag_tolerant_timeout(EXTRA_MANIFESTS_TIMEOUT if has_enough else MANIFEST_TIMEOUT):
+            await self._ask(GetUnsigned(module.path, module.version), on_answer)
+
+    async def _ask(
+        self, request: GetManifest | GetCopiedManifest | GetUnsigned, on_answer: Callable[[str, str, object], bool]
+    ) -> None:
+        """Pass the fields of each `Answer` to `on_answer`, which returns whether enough have arrived."""
         deadline = trio.current_time() + MANIFEST_TIMEOUT
         has_enough = False
 
-        def receive(node: str, response: object) -> None:
+        def receive(node: str, via: str, response: object) -> None:
             nonlocal has_enough
-            if isinstance(response, ManifestReply):
-                self._holders.remember(module, node)
-                if on_reply(node, response) and not has_enough:
-                    has_enough = True
-                    tasks.cancel_scope.deadline = trio.current_time() + EXTRA_MANIFESTS_TIMEOUT
+            if on_answer(node, via, response) and not has_enough:
+                has_enough = True
+                tasks.cancel_scope.deadline = trio.current_time() + EXTRA_MANIFESTS_TIMEOUT
 
         async def ask_one(node: str, done: trio.Event) -> None:
             with suppress(PeerError):
                 response = await self._holders.request(node, request, deadline=deadline)
                 await response.discard()
-                receive(node, response.message)
+                receive(node, node, response.message)
             done.set()
 
         async with open_tasks() as tasks:
-            asked = {node: trio.Event() for node in chain.from_iterable(self._holders.stages(module))}
+            asked = {node: trio.Event() for node in chain.from_iterable(self._holders.stages(request.module))}
             for node, done in asked.items():
                 tasks.start_soon(ask_one, node, done)
             with lag_tolerant_timeout(DEFAULT_HEAD_START):
@@ -172,10 +202,8 @@ class TeamManifests:
                     await done.wait()
             if not has_enough:
                 with self._surveys.ask(request) as answers:
-                    async for node, via, response in answers:
-                        # The sender of a malformed manifest is banned, and a director could name anyone.
-                        if node == via or _is_well_formed(response, module):
-                            receive(node, response)
+                    async for answer in answers:
+                        receive(*answer)
 
     async def report_conflict(self, module: ModuleVersion, first: bytes, second: bytes) -> None:
         """Send two conflicting signed manifests to the teammates that pass them on to the whole team."""
@@ -185,7 +213,7 @@ class TeamManifests:
                 nursery.start_soon(self._links.notify, node, notice)
 
     async def _handle_request(self, call: PeerRequest) -> None:
-        found = None
+        found: ManifestReply | UnsignedReply | None = None
         try:
             module = call.message.module
         except (InvalidPath, InvalidVersion):
@@ -195,9 +223,11 @@ class TeamManifests:
             and self._policy.is_team_module(module.path)
             and self._policy.is_serving_over(call.local_host)
         ):
-            found = await self._peer_files.signed_manifest(
-                module, or_copy=isinstance(call.message, GetCopiedManifest)
-            )
+            if isinstance(call.message, GetUnsigned):
+                found = await self._peer_files.describe_unsigned(module)
+            else:
+                or_copy = isinstance(call.message, GetCopiedManifest)
+                found = await self._peer_files.signed_manifest(module, or_copy=or_copy)
         if found is None:
             await call.refuse(NOT_HELD, "no signed manifest for this module")
         else:

@@ -26,9 +26,11 @@ from p2pmods.protocol.transfer.messages import (
     AnnouncementReader,
     GetCopiedManifest,
     GetManifest,
+    GetUnsigned,
     GetVersions,
     Have,
     ManifestReply,
+    UnsignedReply,
     Versions,
     WhichByHash,
     pack_announcement,
@@ -53,7 +55,7 @@ if TYPE_CHECKING:
 
     OnAnswer = Callable[[int, str, Any], Awaitable[None]]  # takes the index of a request, a node and its response
 
-Question = GetManifest | GetCopiedManifest | GetVersions | WhichByHash
+Question = GetManifest | GetCopiedManifest | GetUnsigned | GetVersions | WhichByHash
 
 GATHER_DELAY: Final = 0.02  # seconds that a request waits for others; the `go` command sends several at once
 MAX_QUEUE_DELAY: Final = 0.5  # seconds that the next survey waits for the previous one to end
@@ -77,6 +79,7 @@ class _Waiting(NamedTuple):
 
     request: bytes
     answers: trio.MemorySendChannel[Answer]
+    is_extension: bool  # An older node refuses a whole survey that has such a question.
 
 
 class Surveys:
@@ -102,7 +105,7 @@ class Surveys:
         if not self.is_available or not self._holders.online():
             send.close()
         else:
-            self._queue.append(_Waiting(encode(question), send))
+            self._queue.append(_Waiting(encode(question), send, isinstance(question, GetUnsigned)))
             self._queued.set()
         return receive
 
@@ -125,10 +128,11 @@ class Surveys:
     def _take_batch(self) -> list[_Waiting]:
         """Remove and return as many of the oldest requests as fit in a message."""
         self._queue = [waiting for waiting in self._queue if waiting.answers.statistics().open_receive_channels]
-        batch = self._queue[:MAX_SURVEY_REQUESTS]
+        alike = [waiting for waiting in self._queue if waiting.is_extension == self._queue[0].is_extension]
+        batch = alike[:MAX_SURVEY_REQUESTS]
         while sum(len(waiting.request) for waiting in batch) > MAX_SURVEY_PAYLOAD:
             batch.pop()
-        del self._queue[: len(batch)]
+        self._queue = [waiting for waiting in self._queue if waiting not in batch]
         if not self._queue:
             self._queued = trio.Event()
         return batch
@@ -241,4 +245,4 @@ def _has_something(response: object) -> bool:
         return bool(response.versions)
     if isinstance(response, Have):
         return any(response.pieces)
-    return isinstance(response, ManifestReply)
+    return isinstance(response, ManifestReply | UnsignedReply)

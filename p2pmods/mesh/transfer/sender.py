@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.transfer.limits import UploadLimits
+    from p2pmods.protocol.transfer.messages import UnsignedReply
 
 
 class OpenFile:
@@ -100,6 +101,9 @@ class FilesForPeers(Protocol):
 
     async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
         """Return a signed manifest of a private module version, or None if this node has none and cannot sign one."""
+
+    async def describe_unsigned(self, module: ModuleVersion) -> UnsignedReply | None:
+        """Return the unsigned hashes and the `.info` of a private module version, or None if there are none."""
 
     async def handle_conflict(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
         """Handle `peer`'s report that two signed manifests conflict. Return whether to forward the report."""

@@ -1,4 +1,4 @@
-"""The messages for transferring files, which use the numbers 70 to 89.
+"""The messages for transferring files, which use the numbers 70 to 89, 97 and 98.
 
 All responses are untrusted: the receiver verifies them like data from an upstream, but more strictly. `download.py`
 explains the messages for pieces, `directory/home.py` explains homes and leases, and
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from p2pmods.base.errors import MalformedData
+from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.zipdirectory import MAX_ZIP
 from p2pmods.go.sumdb.tile_bundle import MAX_LEVELS
@@ -42,6 +43,7 @@ MAX_VERSION: Final = 256  # characters
 MAX_VERSIONS: Final = 200  # in one response, so that it fits even if all have the maximum length
 MAX_QUERIED_FILES: Final = 45  # files in one WhichByHash, so that it fits even if all names have the maximum length
 MAX_METADATA: Final = 31 << 10  # bytes for each file in a MetadataFiles; larger ones are requested with GetFile
+MAX_UNSIGNED_HASHES: Final = 2  # for one file; enough to show that its copies differ
 MAX_MANIFEST: Final = 18 << 10  # bytes; a manifest signed by 100 nodes has 17,000
 MAX_INFO: Final = 8 << 10  # bytes; an `.info` with an Origin has about 200
 MAX_METADATA_BODY: Final = 2 * MAX_MESSAGE + 4
@@ -190,6 +192,25 @@ class ManifestReply:
     """Response: a signed manifest, and an `.info` with the Version and, if they are known, Time and Origin."""
 
     manifest: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
+    info: bytes = attrs.field(validator=at_most(MAX_INFO))
+
+
+@message(97)
+class GetUnsigned(_ModuleFields):
+    """Request for what a teammate has of a private version without a manifest. The response is UnsignedReply."""
+
+
+def _check_hashes(_: object, __: object, hashes: tuple[str, ...]) -> None:
+    if len(hashes) > MAX_UNSIGNED_HASHES or not all(map(h1_digest, hashes)):
+        raise ValueError("invalid list of hashes")
+
+
+@message(98)
+class UnsignedReply:
+    """Response: the `h1:` hashes of the sender's copies that no manifest lists, and the `.info` if it has one."""
+
+    mod_hashes: tuple[str, ...] = attrs.field(validator=_check_hashes)
+    zip_hashes: tuple[str, ...] = attrs.field(validator=_check_hashes)
     info: bytes = attrs.field(validator=at_most(MAX_INFO))
 
 

@@ -18,7 +18,7 @@ MAX_SURVEY_PAYLOAD: Final = MAX_MESSAGE - 1024
 class Survey:
     """Request: answer these encoded requests, and with `forward`, pass them on to the receiver's leaves too.
 
-    Each is a GetManifest, GetCopiedManifest, GetVersions or WhichByHash. The response is SurveyAck.
+    Each is a GetManifest, GetCopiedManifest, GetUnsigned, GetVersions or WhichByHash. The response is SurveyAck.
     """
 
     requests: tuple[bytes, ...] = attrs.field(validator=each(MAX_SURVEY_REQUESTS, at_most(MAX_SURVEY_PAYLOAD)))

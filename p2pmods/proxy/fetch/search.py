@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterator
 
     from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.proxy.fetch.bucket_modules import BucketModules
     from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
@@ -220,22 +221,23 @@ class Search:
         self._sources.block_check.start(self._key)
         await mesh.zip_claims.wait_warmed_up()
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
-        fetch = partial(peers.private_modules.fetch, mesh, is_last_resort=is_last_resort)
-        from_teammates = partial(self._unless_redundant, partial(self._from_teammates, fetch, contest))
+        ask = partial(self._from_teammates, peers.private_modules, mesh, contest, is_last_resort=is_last_resort)
+        from_teammates = partial(self._unless_redundant, ask)
         return await peers.head_start.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
 
     async def _from_teammates(
-        self, fetch: Callable[..., Awaitable[FetchResult | None]], contest: Contest
+        self, private_modules: PrivateModuleFetcher, mesh: Mesh, contest: Contest, *, is_last_resort: bool
     ) -> SourceOutcome:
+        fetch = partial(private_modules.fetch, mesh, is_last_resort=is_last_resort)
         key, h1 = self._key, self._h1
         try:
             found = await fetch(self.request, contest.received)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
-                # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, synthesize
-                # the `.info` file, so that `go` does not wait for a Git host that may be down.
+                # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, get or
+                # synthesize the `.info` file, so that `go` does not wait for a Git host that may be down.
                 mod = FileKey(key.module, FileKind.MOD)
-                has_mod = self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod))
-                found = synthesized_info(key) if has_mod else None
+                if self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod)):
+                    found = await private_modules.copy_info(mesh, key.module) or synthesized_info(key)
         except Refused as error:
             self.outcomes[Place.TEAMMATES] = error
             return None if self.upstream_error is None else error  # `origin` reports it, unless it failed too early.
@@ -253,15 +255,28 @@ class Search:
         return outcome
 
     async def team_copies(self, *, is_last_resort: bool = False) -> SourceOutcome:
-        """Return the file from a copy whose signer is offline, for a client without a go.sum hash."""
+        """Return the file from a copy that no online signer covers, for a client without a go.sum hash."""
         assert self._sources.peers is not None
         private_modules = self._sources.peers.private_modules
         mesh = private_modules.mesh_for(self._key.module.path)
         if mesh is not None and self._h1 is None and Place.TEAMMATES not in self.outcomes and has_waiting_client():
-            with suppress(Refused):
-                fetch = partial(private_modules.fetch_copy, mesh, self._key, self._sources.local_by_hash)
-                return await self._unless_redundant(partial(fetch, is_last_resort=is_last_resort))
+            ask = partial(self._from_copies, private_modules, mesh, is_last_resort=is_last_resort)
+            return await self._unless_redundant(ask)
         return None
+
+    async def _from_copies(
+        self, private_modules: PrivateModuleFetcher, mesh: Mesh, *, is_last_resort: bool
+    ) -> SourceOutcome:
+        local = self._sources.local_by_hash
+        try:
+            return await private_modules.fetch_copy(
+                mesh, self._key, local, with_unsigned=not self._is_not_found, is_last_resort=is_last_resort
+            )
+        except Refused as error:
+            if self._is_not_found:
+                return None
+            self.outcomes[Place.TEAMMATES] = error  # A second attempt at the origin reports it too.
+            return error
 
     async def _unless_redundant(self, ask: Callable[[], Awaitable[SourceOutcome]]) -> SourceOutcome:
         """Call `ask`, but wait for no slow teammate once this search has turned out to be a redundant probe."""

@@ -514,11 +514,13 @@ class VersionLists:
         kind = kind or listed_kind(path)
 
         async def collect() -> list[str]:
-            found = None if self._peers is None else await self._peers.private_modules.versions(path, kind, query)
+            is_last_resort = is_outage or self._upstream.state.is_down
+            found = None
+            if self._peers is not None:
+                found = await self._peers.private_modules.versions(path, kind, query, with_unsigned=is_last_resort)
             if found is None and self._peers is not None and is_outage:
                 found = await self._peers.fetcher.versions(path, kind, query)
             bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
-            is_last_resort = is_outage or self._upstream.state.is_down
             in_bucket = [] if bucket is None else await bucket.versions(path, is_last_resort=is_last_resort)
             return [*(found or ()), *in_bucket]
 

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from p2pmods.store.trust.manifest import Manifest, SignedManifest, Signers
 
 TEAMMATES_SOURCE: Final = "teammates"
-_USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"
+USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"
 SHORT_ID_LENGTH: Final = 8  # Characters of a node ID shown in an error message.
 _MAX_CACHED_REPLIES: Final = 1000  # Files for which teammates' replies are kept in memory.
 
@@ -120,7 +120,7 @@ class ManifestVerifier:
         if len(trusted) > 1:
             details = " and ".join(f"{h1} by {_short_ids(nodes)}" for h1, nodes in trusted.items())
             raise Refused(
-                TEAMMATES_SOURCE, f"conflicting signed hashes for {key.module}: {details}", advice=_USE_GO_SUM
+                TEAMMATES_SOURCE, f"conflicting signed hashes for {key.module}: {details}", advice=USE_GO_SUM
             )
         ((h1, nodes),) = trusted.items()
         return ExpectedHash(h1, Signed(tuple(sorted(nodes))))
@@ -316,7 +316,7 @@ class ManifestVerifier:
             raise Refused(
                 TEAMMATES_SOURCE,
                 f"the cached copy of {key.module} differs from the one signed by {_short_ids(nodes)}",
-                advice=_USE_GO_SUM,
+                advice=USE_GO_SUM,
             )
         if nodes:
             count = len(self._signers.trusted(nodes, key.module.path))

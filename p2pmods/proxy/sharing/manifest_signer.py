@@ -1,6 +1,9 @@
 """Signs manifests for the private module versions that this node downloaded from their origin.
 
 `p2pmods/proxy/ingest/private_module_verifier.py` explains what manifests are for.
+
+A file from Go's module cache is never signed, whatever its `.info` says: `go` may have taken it from any proxy,
+an old clone or an unpushed tag.
 """
 
 from __future__ import annotations
@@ -15,14 +18,13 @@ import trio
 
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import MalformedData, StoreError
-from p2pmods.go.gomod.info import MAX_INFO, format_info, parse_info, shared_info, synthesize_info
+from p2pmods.go.gomod.info import format_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.transfer.messages import ManifestReply
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.private_module_verifier import mod_h1_from_zip
 from p2pmods.proxy.sharing.conflict_reports import ConflictReports
-from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.trust.manifest import Manifest, SignedManifest, sign_manifest
 
@@ -34,7 +36,6 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
-    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
 ORIGIN_SOURCES: Final = frozenset({SourceKind.UPSTREAM, SourceKind.VCS, SourceKind.PUBLISHED})
@@ -49,14 +50,12 @@ class ManifestSigner:
     def __init__(
         self,
         store: Store,
-        module_cache: ModuleCache | None,
         fetcher: Fetcher,
         manifests: ManifestVerifier,
         key: Callable[[], Ed25519PrivateKey],
         nursery: Tasks,
     ) -> None:
         self._store = store
-        self._module_cache = module_cache
         self._fetcher = fetcher
         self._manifests = manifests
         self._key = key
@@ -110,43 +109,13 @@ class ManifestSigner:
         if pending is not None:
             return pending.h1 if pending.source in ORIGIN_SOURCES else None
         with suppress(FetchFailed, StoreError):
-            await self._fetcher.get(
-                FetchRequest(key, cached_only=True)
-            )  # This hashes a file that is only in Go's module cache.
+            await self._fetcher.get(FetchRequest(key, cached_only=True))  # This verifies a file that has changed.
             rows = self._store.indexed_copies(key)
             for stored in rows:
-                is_direct_download = stored.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(
-                    key.module
-                )
                 # The store and Go's module cache may have different content. Sign only the hash of the first copy.
-                if stored.h1 == rows[0].h1 and (is_direct_download or stored.source.kind in ORIGIN_SOURCES):
+                if stored.h1 == rows[0].h1 and stored.source.kind in ORIGIN_SOURCES:
                     return stored.h1
         return None
-
-    def _is_from_origin(self, module: ModuleVersion) -> bool:
-        """Return whether the `go` command downloaded the version into its module cache directly from the origin.
-
-        In that case its `.info` has an Origin field. That shows nothing if the `.info` came from a teammate.
-        """
-        if self._may_be_from_team(module):
-            return False
-        path = None if self._module_cache is None else self._module_cache.find(FileKey(module, FileKind.INFO))
-        with suppress(OSError, MalformedData):
-            if path is not None:
-                with fs.stream_regular(path) as stream:
-                    return parse_info(stream.read(MAX_INFO + 1)).origin is not None
-        return False
-
-    def _may_be_from_team(self, module: ModuleVersion) -> bool:
-        """Return whether this node has relied on others for the version's manifest or `.info`."""
-        accepted = self._manifests.read(module)
-        if accepted is not None and not self._manifests.is_own(accepted):
-            return True
-        key = FileKey(module, FileKind.INFO)
-        sources = {stored.source.kind for stored in self._store.indexed_copies(key)}
-        if (pending := self._fetcher.get_uncommitted(key)) is not None:
-            sources.add(pending.source)
-        return not sources <= {*ORIGIN_SOURCES, SourceKind.MODULE_CACHE}
 
     async def _info(self, module: ModuleVersion) -> bytes:
         with suppress(FetchFailed, StoreError, MalformedData):

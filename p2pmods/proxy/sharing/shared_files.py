@@ -14,15 +14,24 @@ import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.config.network_policy import Purpose
-from p2pmods.go.gomod.info import shared_info
+from p2pmods.go.gomod.info import parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.mesh.transfer.sender import OpenFile
-from p2pmods.protocol.transfer.messages import MAX_METADATA, GetMetadata, MetadataBody, MetadataFiles
+from p2pmods.protocol.transfer.messages import (
+    MAX_METADATA,
+    MAX_UNSIGNED_HASHES,
+    GetMetadata,
+    MetadataBody,
+    MetadataFiles,
+    UnsignedReply,
+)
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
+from p2pmods.proxy.fetch.peers.unsigned_versions import copied_hashes, copied_versions, is_in_manifest
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.store.files.file_proxy import synthesized_info
 from p2pmods.store.trust.evidence import VCS_WITH_LOGIN, SourceKind
 
 if TYPE_CHECKING:
@@ -94,6 +103,31 @@ class SharedFiles:
             return None
         return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
 
+    async def describe_unsigned(self, module: ModuleVersion) -> UnsignedReply | None:
+        """Return the hashes of a private version that no manifest lists, and its `.info`, or None without any."""
+        if self._store.marks(module):
+            return None
+        info, has_origin = b"", False
+        with suppress(FetchFailed, StoreError, MalformedData):
+            data = await self._fetcher.read(module, FileKind.INFO, cached_only=True)
+            if data != synthesized_info(module):
+                info = shared_info(data, with_origin=True)
+                has_origin = parse_info(data).origin is not None
+        mod_hashes = await self._unsigned_hashes(FileKey(module, FileKind.MOD), has_origin=has_origin)
+        zip_hashes = await self._unsigned_hashes(FileKey(module, FileKind.ZIP), has_origin=has_origin)
+        return UnsignedReply(mod_hashes, zip_hashes, info) if mod_hashes or zip_hashes or info else None
+
+    async def _unsigned_hashes(self, key: FileKey, *, has_origin: bool) -> tuple[str, ...]:
+        """Return the hashes of the copies from teammates, and of the file that `go` has if it names an origin."""
+        if is_in_manifest(self._store, key):
+            return ()
+        hashes: set[str] = set()
+        with suppress(FetchFailed, StoreError):
+            hashes = await trio.to_thread.run_sync(copied_hashes, self._store, self._policy, key)
+            if has_origin and (h1 := (await self._fetcher.get(FetchRequest(key, cached_only=True))).h1):
+                hashes.add(h1)
+        return tuple(sorted(hashes)[:MAX_UNSIGNED_HASHES])
+
     def _is_personal(self, module: ModuleVersion) -> bool:
         """Return whether the version came from Git with this user's login, and is neither public nor the team's."""
         keys = [FileKey(module, kind) for kind in FileKind]
@@ -154,9 +188,9 @@ class SharedFiles:
             return []
         kind = listed_kind(path)
         cached = (version for version, kinds in self._local_files.listed_kinds(path).items() if kind in kinds)
+        if self._policy.is_team_module(path):  # The requester checks the evidence for each version.
+            return sort_versions({*cached, *copied_versions(self._store, path)})[-MAX_LISTED_VERSIONS:]
         highest = sort_versions(cached)[-MAX_LISTED_VERSIONS:]
-        if self._policy.is_team_module(path):
-            return highest  # The requester accepts only versions that have a signed manifest.
         return [version for version in highest if self._may_upload(FileKey(ModuleVersion(path, version), kind))]
 
     def _may_upload(self, key: FileKey) -> bool:

@@ -1,7 +1,7 @@
 """Downloads private modules from the members of the team that shares their paths.
 
 Private modules are not in the checksum database. A file is accepted if it matches the hash in the client's go.sum or,
-without one, the manifests that teammates have signed.
+without one, the manifests that teammates have signed. `unsigned_versions.py` covers an outage without either.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import trio
 from p2pmods.base.errors import MalformedData, Refused, SourceError, Unavailable
 from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.proxy.fetch.peers.by_hash import receive_by_hash
 from p2pmods.proxy.fetch.peers.claimed_versions import select_claimed
 from p2pmods.proxy.ingest.fetch_result import synthesized_info
@@ -26,9 +27,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
+    from p2pmods.proxy.fetch.peers.unsigned_versions import UnsignedVersions
     from p2pmods.proxy.fetch.request import FetchRequest
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester
@@ -45,12 +48,14 @@ class PrivateModuleFetcher:
         self,
         ingester: Ingester,
         manifests: ManifestVerifier,
+        unsigned: UnsignedVersions,
         meshes: Callable[[], Sequence[Mesh]],
         limits: SearchLimits,
     ) -> None:
         self._limits = limits
         self._ingester = ingester
         self._manifests = manifests
+        self._unsigned = unsigned
         self._meshes = meshes
 
     def mesh_for(self, path: str) -> Mesh | None:
@@ -90,19 +95,29 @@ class PrivateModuleFetcher:
         receive = partial(receive_by_hash, self._ingester, mesh, key, h1, accept)
         if is_found := await foreground.run_yielding(receive) is not None:
             await self._manifests.keep_for_copy(mesh, key, h1)
+            if key.kind is FileKind.MOD:
+                await self.copy_info(mesh, key.module)
         return is_found
+
+    async def copy_info(self, mesh: Mesh, module: ModuleVersion) -> FetchResult | None:
+        """Store and return a teammate's `.info` for a version that is shared by hash, unless the store has one."""
+        found = await self._unsigned.missing_info(mesh, module)
+        return None if found is None else await self._ingest_info(FileKey(module, FileKind.INFO), *found)
 
     async def record_use_of_copy(self, key: FileKey, h1: str) -> None:
         """Record that a build whose go.sum lists `h1` has received a file that was stored under that hash."""
         await self._manifests.accept_copy(key, h1)
 
     async def fetch_copy(
-        self, mesh: Mesh, key: FileKey, local: LocalByHash, *, is_last_resort: bool
+        self, mesh: Mesh, key: FileKey, local: LocalByHash, *, with_unsigned: bool, is_last_resort: bool
     ) -> FetchResult | None:
-        """Return the file whose hash a copy's manifest lists, from this machine or a teammate. Raises Refused."""
+        """Return the file whose hash a copy's manifest lists, from this machine or a teammate. Raises Refused.
+
+        If there is no such manifest, `with_unsigned` allows an unsigned copy.
+        """
         signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
         if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
-            return None
+            return await self._fetch_unsigned(mesh, key, local, is_last_resort) if with_unsigned else None
         if key.kind is FileKind.INFO:
             return synthesized_info(key)
 
@@ -115,6 +130,23 @@ class PrivateModuleFetcher:
         if found is not None:
             await self._manifests.record_from_teammate(key, signed.h1)
         return found
+
+    async def _fetch_unsigned(
+        self, mesh: Mesh, key: FileKey, local: LocalByHash, is_last_resort: bool
+    ) -> FetchResult | None:
+        """Return the file on which the team's unsigned copies agree, for this request only. Raises Refused."""
+        hashed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
+        if (h1 := await self._unsigned.agreed_hash(mesh, hashed_key)) is None:
+            return None
+        if key.kind is FileKind.INFO:
+            return await self.copy_info(mesh, key.module) or synthesized_info(key)
+
+        async def accept(spool: Spool, source: Source) -> FetchResult:
+            return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+
+        return await local.find_pinned(key, h1) or await receive_by_hash(
+            self._ingester, mesh, key, h1, accept, is_last_resort=is_last_resort
+        )
 
     async def _fetch(
         self, mesh: Mesh, request: FetchRequest, on_received: OnReceived, is_last_resort: bool
@@ -156,33 +188,42 @@ class PrivateModuleFetcher:
         if (expected := await self._manifests.expected_hash(mesh, mod)) is None:
             return None
         node, data = await self._manifests.info(mesh, key.module)
-        try:
-            body = shared_info(data, with_origin=True)
-            result = await self._ingester.ingest_metadata(key, body, Source(SourceKind.PEER, node, time.time()))
-        except (MalformedData, SourceError):
-            return None
-        await self._manifests.record_from_teammate(mod, expected.h1)
+        if (result := await self._ingest_info(key, node, data)) is not None:
+            await self._manifests.record_from_teammate(mod, expected.h1)
         return result
 
-    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str] | None:
+    async def _ingest_info(self, key: FileKey, node: str, data: bytes) -> FetchResult | None:
+        try:
+            body = shared_info(data, with_origin=True)
+            return await self._ingester.ingest_metadata(key, body, Source(SourceKind.PEER, node, time.time()))
+        except (MalformedData, SourceError):
+            return None
+
+    async def versions(
+        self, path: str, kind: FileKind, query: str | None, *, with_unsigned: bool
+    ) -> list[str] | None:
         """Return the versions that teammates have and whose `kind` of file is signed, or None if no team shares them.
 
-        Copies count, and this accepts no manifest. See `select_claimed` for `query`.
+        Copies count, and this accepts no manifest. `with_unsigned` adds the versions whose unsigned copies agree.
+        See `select_claimed` for `query`.
         """
         mesh = self.mesh_for(path)
         if mesh is None:
             return None
         await mesh.zip_claims.wait_warmed_up()
-        listed = select_claimed(path, await mesh.version_lists.ask(path), query, self._limits.max_listed_versions)
-        signed: list[str] = []
+        own = await self._unsigned.copied_versions(path) if with_unsigned else ()
+        claimed = await mesh.version_lists.ask(path, sort_versions(own))
+        listed = select_claimed(path, claimed, query, self._limits.max_listed_versions)
+        usable: list[str] = []
 
-        async def check_signed(key: FileKey) -> None:
+        async def check(key: FileKey) -> None:
             with suppress(Refused):
-                if await self._manifests.expected_hash(mesh, key, is_requested=False, with_copies=True) is not None:
-                    signed.append(key.module.version)
+                signed = await self._manifests.expected_hash(mesh, key, is_requested=False, with_copies=True)
+                if signed is not None or (with_unsigned and await self._unsigned.agreed_hash(mesh, key)):
+                    usable.append(key.module.version)
 
         with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
                 for module in listed:
-                    nursery.start_soon(check_signed, FileKey(module, kind))
-        return signed
+                    nursery.start_soon(check, FileKey(module, kind))
+        return usable
