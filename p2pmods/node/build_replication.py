@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
+from p2pmods.builds.projects.direct_files import GoRoutes
 from p2pmods.builds.projects.follower import Follower
 from p2pmods.builds.projects.inventory import Inventory
 from p2pmods.builds.projects.reports import ProjectReports
@@ -72,7 +73,10 @@ def build_replication(
     config, store, projects = context.config, context.store, fetch.projects
     follower = Follower(projects, context.environ, context.limits.projects)
     inventory = Inventory(store)
-    new_reports = partial(ProjectReports, projects, follower, fetch.used_files, inventory, store, fetch.local_files)
+    routes = GoRoutes.to_node(config, context.environ, f"http://localhost:{context.port}")
+    new_reports = partial(
+        ProjectReports, projects, follower, fetch.used_files, inventory, store, fetch.local_files, routes
+    )
     if not (core.keeps_projects or core.replicates or (config.seed and fetch.peers is not None)):
         return ReplicationParts(reports=new_reports(None, lambda: None))
     from p2pmods.builds.replication.copier import Copier
@@ -126,6 +130,7 @@ def build_replication(
         tasks["recording used modules"] = partial(fetch.used_files.run, core.foreground)
         tasks |= {"announcing projects": replicator.announce, "copying projects": replicator.copy}
     if core.keeps_projects:
+        from p2pmods.builds.replication.cache_filler import CacheFiller
         from p2pmods.builds.replication.keeper import Keeper
         from p2pmods.builds.replication.teammates import Teammates
 
@@ -146,6 +151,20 @@ def build_replication(
         )
         tasks["following projects"] = partial(follower.run, core.foreground)
         tasks["keeping projects"] = keeper.run
+        if routes.is_workstation and config.module_cache is not None:
+            filler = CacheFiller(
+                projects,
+                follower,
+                inventory,
+                store,
+                ingester=ingest.ingester,
+                privacy=core.privacy,
+                routes=routes,
+                go_settings=core.go_settings,
+                default_cache=config.module_cache,
+                limits=context.limits.projects,
+            )
+            tasks["filling Go's module cache"] = filler.run
     reports = new_reports(replicator, lambda: None if keeper is None else _report(keeper, replicator, context, core))
     return ReplicationParts(
         reports=reports, exchange=exchange, replicator=replicator, seed_queue=seed_queue, tasks=tasks

@@ -20,7 +20,7 @@ from p2pmods.base.concurrency.supervision import log_internal_error
 from p2pmods.base.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
-from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
@@ -76,15 +76,41 @@ class ModuleCache:
 
         Returns None for an `.info`, or if the file or the zip's `.ziphash` is missing or unreadable.
         """
-        path = self.find(key)
-        if path is None or key.kind is FileKind.INFO:
+        return None if self.find(key) is None else self.recorded_h1(key)
+
+    def recorded_h1(self, key: FileKey) -> str | None:
+        """Like `read_h1`, but also for a zip that has been deleted, since `go` then still uses its `.ziphash`."""
+        if key.kind is FileKind.INFO:
             return None
+        path = self.download / key.url_path
         try:
             with fs.stream_regular(path if key.kind is FileKind.MOD else path.with_suffix(".ziphash")) as file:
                 data = file.read(MAX_GO_MOD)
         except OSError:
             return None
         return hash_go_mod(data) if key.kind is FileKind.MOD else data.decode("ascii", "replace").strip()
+
+    def contradicts(self, key: FileKey, h1: str | None) -> bool:
+        """Return whether `go` would report a checksum mismatch for a go.sum that has the hash `h1`, if any."""
+        return bool(h1) and self.recorded_h1(key) not in (None, "", h1)
+
+    def has(self, key: FileKey) -> bool:
+        """Return whether `go` would not have to download the file. It needs no zip that it has unpacked."""
+        path = self.download / key.url_path
+        with suppress(OSError):
+            if path.is_file():
+                return True
+            if key.kind is FileKind.ZIP and self.unpacked(key.module).is_dir():
+                return path.with_suffix(".ziphash").is_file() and not path.with_suffix(".partial").exists()
+        return False
+
+    def unpacked(self, module: ModuleVersion) -> Path:
+        """Return the directory into which `go` unpacks a version."""
+        return self.directory / _escaped(module)
+
+    def has_checksum_record(self, module: ModuleVersion) -> bool:
+        """Return whether `go` has saved the version's record from a checksum database."""
+        return any(self.download.glob(f"sumdb/*/lookup/{_escaped(module)}"))
 
     def directories(self) -> Iterator[str]:
         """Yield each directory in which a new module file or module path may appear, parents first."""
@@ -257,6 +283,10 @@ class ModuleCacheScanner:
         same = stored is not None and stored.h1 is not None and stored.h1 == row.h1
         proofs = tuple(item for item in stored.evidence if item.proven) if stored is not None and same else ()
         return (*proofs, FromModuleCache(str(self._module_cache.directory)))
+
+
+def _escaped(module: ModuleVersion) -> str:
+    return f"{escape_path(module.path)}@{escape_version(module.version)}"
 
 
 def _modified_at(directory: str) -> int | None:

@@ -84,7 +84,7 @@ class Follower:
         self._watches: dict[str, _Watch] = {}
         self._visitor = DirectoryVisitor(limits.directory_timeout)
         self._lock = threading.Lock()
-        self._is_reading_repositories = False
+        self._reading_repositories = trio.Lock()
 
     async def run(self, foreground: Foreground) -> None:
         """Follow the projects until canceled. A slow `git` command does not delay the working trees."""
@@ -94,7 +94,7 @@ class Follower:
                 await trio.sleep_until(next_tick(self._limits.follow_interval))
                 await foreground.wait_idle()
                 await trio.to_thread.run_sync(self.check_trees)
-                if not self._is_reading_repositories:
+                if not self._reading_repositories.locked():
                     tasks.start_soon(self._read_repositories, foreground.wait_idle)
 
     async def check(self) -> None:
@@ -157,8 +157,7 @@ class Follower:
         return Checkout(root, modules, location, names, tree.is_vendored, environ, lambda: tree.go or installed())
 
     async def _read_repositories(self, wait_turn: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
-        self._is_reading_repositories = True
-        try:
+        async with self._reading_repositories:
             for project in self._projects.all():
                 watch = self._watches.get(project.directory)
                 if watch is not None and watch.checkout is not None and project.problem != NOT_RESPONDING:
@@ -171,5 +170,3 @@ class Follower:
                         log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
                         watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)
                     await wait_turn()
-        finally:
-            self._is_reading_repositories = False

@@ -98,6 +98,7 @@ class Committed:
     location: Location = UNKNOWN
     modules: Mapping[str, frozenset[str]] = field(default_factory=dict)
     go_lines: frozenset[GoLine] = frozenset()  # those that choose the toolchains of the fetched commits
+    incoming: tuple[Need, ...] = ()  # those of the `fetched` needs that the upstream of the current branch has
 
 
 @dataclass(frozen=True, slots=True)
@@ -366,7 +367,11 @@ class Projects:
         def change(old: KnownProject) -> KnownProject:
             if (old.fetched, old.rest, old.committed) == (fetched, rest, committed):
                 return old
-            return replace(old, fetched=self.share(fetched), rest=self.share(rest), committed=committed)
+            shared = self.share(fetched)
+            incoming = shared if committed.incoming == fetched else self.share(committed.incoming)
+            return replace(
+                old, fetched=shared, rest=self.share(rest), committed=replace(committed, incoming=incoming)
+            )
 
         self._change(directory, change)
 
@@ -518,6 +523,7 @@ def _to_json(saved: _Saved) -> dict[str, Any]:
             "location": project.location.to_json(),
             "committed_location": project.committed.location.to_json(),
             "committed_go_lines": sorted(project.committed.go_lines),
+            "incoming": encode_numbers(project.committed.incoming, numbers),
             "committed_modules": {name: sorted(paths) for name, paths in project.committed.modules.items()},
         }
         for project in saved.projects
@@ -580,6 +586,7 @@ def _parse(saved: Any) -> _Saved:
                 Location.from_json(item.get("committed_location")),
                 modules,
                 _parse_go_lines(item.get("committed_go_lines", ())),
+                decode_numbers(item["incoming"], needs) if "incoming" in item else (),
             ),
         )
 

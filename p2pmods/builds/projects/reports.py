@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Protocol
-
-from p2pmods.go.gocmd.build_mode import missing_direct_files
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -18,6 +16,7 @@ if TYPE_CHECKING:
         ReplicationReport,
         TeamUseReport,
     )
+    from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.follower import Follower
     from p2pmods.builds.projects.inventory import Inventory
     from p2pmods.builds.projects.registry import KnownProject, Projects
@@ -50,12 +49,16 @@ class ProjectReports:
     inventory: Inventory
     store: Store
     local_files: LocalFiles
+    routes: GoRoutes
     team: TeamProjects | None  # None unless the node replicates with teams
     replication: Callable[[], ReplicationReport | None]
 
-    def report(self) -> ProjectsReport:
-        """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand."""
-        reports = [report for report in self._reports() if report["added"] or report["exists"]]
+    def report(self, proxies: str = "") -> ProjectsReport:
+        """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand.
+
+        `proxies` are the `local_proxies` of the GOPROXY in the user's shell, which applies to every project.
+        """
+        reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
         return {"projects": reports, "replication": self.replication()}
 
     def summary(self) -> ProjectsSummary:
@@ -73,7 +76,7 @@ class ProjectReports:
             "replication": self.replication(),
         }
 
-    def _reports(self) -> list[ProjectReport]:
+    def _reports(self, proxies: str = "") -> list[ProjectReport]:
         self.follower.check_trees()  # A go.sum may have changed a moment ago.
         projects = self.projects.all()
         needs = {need for project in projects for need in project.build}
@@ -82,10 +85,10 @@ class ProjectReports:
         absent = self._find_absent(others) | marks.keys()
         reports: list[ProjectReport] = []
         for project in projects:
-            direct = self._find_missing_direct(project)
+            direct = self._find_missing_direct(project, proxies)
             missing = [need.name for need in project.build if need in absent or need.name in direct]
             refused = [marks[need] for need in project.build if need in marks]
-            is_ready = not missing and not project.problem
+            has_copy = absent.isdisjoint(project.build) and not project.problem
             reports.append(
                 {
                     "directory": project.directory,
@@ -100,7 +103,7 @@ class ProjectReports:
                     "added": project.is_added,
                     "local": project.is_local,
                     "exists": project.directory not in self.projects.missing,
-                    "copies": None if self.team is None else self.team.copies_of(project, is_ready),
+                    "copies": None if self.team is None else self.team.copies_of(project, has_copy),
                 }
             )
         return reports
@@ -118,7 +121,8 @@ class ProjectReports:
             if key not in held or (key in doubtful and not self.local_files.has_usable(key, need.h1 or None))
         }
 
-    def _find_missing_direct(self, project: KnownProject) -> set[str]:
+    def _find_missing_direct(self, project: KnownProject, proxies: str) -> set[str]:
         if project.problem or project.directory in self.projects.missing:  # Its cache may be on the same disk.
             return set()
-        return set(missing_direct_files(project.modes, [need.name for need in project.build], self.follower.environ))
+        modes = [replace(mode, proxies=proxies or mode.proxies) for mode in project.modes]
+        return set(self.routes.missing(modes, project.build))

@@ -90,6 +90,7 @@ class RepositoryNeeds:
         problems_before = len(problems)
         watched: list[Path] = []
         fetched: list[Need] = []
+        incoming: list[Need] = []
         go_lines: set[GoLine] = set()
         rest: list[Need] = []
         paths: dict[str, frozenset[str]] = {}
@@ -101,7 +102,10 @@ class RepositoryNeeds:
             try:
                 refs = await reader.refs()
                 chosen = await trio.to_thread.run_sync(partial(worth_keeping, refs, now=time.time()))
-                for needs, lines in await _read_fetched(reader, next_to_merge(refs), checkout, problems):
+                to_merge = next_to_merge(refs)
+                for commit, (needs, lines) in (await _read_fetched(reader, to_merge, checkout, problems)).items():
+                    if commit == to_merge[0].target:
+                        incoming += needs.listed
                     fetched += needs.listed
                     go_lines |= lines
                 rest += await self._read_rest(reader, cache, chosen, project, checkout)
@@ -123,7 +127,7 @@ class RepositoryNeeds:
             project.directory,
             tuple(dict.fromkeys(fetched))[:MAX_NEEDS],
             tuple(dict.fromkeys(rest))[:MAX_REST],
-            Committed(location, paths, frozenset(go_lines)),
+            Committed(location, paths, frozenset(go_lines), tuple(dict.fromkeys(incoming))[:MAX_NEEDS]),
         )
         return watched
 
@@ -179,17 +183,17 @@ class RepositoryNeeds:
 
 async def _read_fetched(
     reader: CommitReader, refs: Sequence[Ref], checkout: Checkout, problems: list[UserError]
-) -> list[tuple[Needs, set[GoLine]]]:
+) -> dict[str, tuple[Needs, set[GoLine]]]:
     top = reader.repository.top
     root = checkout.root.relative_to(top).as_posix() if checkout.root.is_relative_to(top) else None
     modules = [path.relative_to(top).as_posix() for path in checkout.modules[reader.repository]]
-    fetched = []
+    fetched = {}
     for commit in dict.fromkeys(ref.target for ref in refs):
         try:
             files = await reader.go_files(commit, modules, root)
             if checkout.is_vendored:
                 files = {name: data for name, data in files.items() if not name.endswith(".sum")}
-            fetched.append(await trio.to_thread.run_sync(_needs_in, files, checkout))
+            fetched[commit] = await trio.to_thread.run_sync(_needs_in, files, checkout)
         except UserError as error:
             problems.append(error)
     return fetched

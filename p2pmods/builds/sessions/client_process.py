@@ -36,6 +36,7 @@ EDITORS: Final = ("gopls",)  # programs that run `go` commands continually
 _FORWARDERS: Final = ("com.docker.", "vpnkit", "OrbStack", "limactl", "gvproxy", "qemu-")
 # Raised when a process has exited or may not be inspected.
 PROCESS_ERRORS: Final = (psutil.Error, *EXITING_PROCESS_ERRORS)
+_MAX_SCANS: Final = 5  # of the process table, for one question
 
 
 class Obstacle(Enum):
@@ -164,6 +165,29 @@ def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]
         if directory and is_alive(process):
             return GoCommand(Path(directory), arguments[1:], environment)
     return None
+
+
+def is_cleaning_module_cache() -> bool:
+    """Return whether a `go clean` is running, which may have `-modcache` in its arguments or its GOFLAGS. Blocks."""
+    examined: set[int] = set()
+    for _ in range(_MAX_SCANS):  # More processes may start during a scan.
+        new = sorted(set(psutil.pids()) - examined)
+        if not new:
+            break
+        if any(map(_is_go_clean, new)):
+            return True
+        examined.update(new)
+    return False
+
+
+def _is_go_clean(pid: int) -> bool:
+    with suppress(*PROCESS_ERRORS):
+        if GO_PROGRAM_NAME.fullmatch(process_name(pid)):
+            arguments = psutil.Process(pid).cmdline()[1:]
+            if arguments and arguments[0].lstrip("-").startswith("C"):
+                arguments = arguments[1 if "=" in arguments[0] else 2 :]
+            return arguments[:1] == ["clean"]
+    return False
 
 
 def piped_urls(goproxy: str, node: SocketAddress) -> list[str]:

@@ -18,6 +18,7 @@ from p2pmods.base.concurrency.supervision import Tasks, open_tasks
 from p2pmods.base.errors import UserError, leaf_exceptions
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile
+from p2pmods.builds.projects.direct_files import GoRoutes
 from p2pmods.builds.projects.follower import Follower
 from p2pmods.builds.projects.inventory import Inventory
 from p2pmods.builds.projects.limits import ProjectLimits
@@ -134,10 +135,13 @@ class _DirectoryState:
         projects = Projects(self.data, time.time, ProjectLimits())
         follower = Follower(projects, os.environ, ProjectLimits())
         used_files = UsedFiles(self.data, projects, None, time.time, ProjectLimits(), is_wanted=None)
+        routes = GoRoutes(self.data, os.environ) if config is None else GoRoutes.to_node(config, os.environ)
         return StoreCommands(
             store,
             local_files,
-            ProjectReports(projects, follower, used_files, Inventory(store), store, local_files, None, lambda: None),
+            ProjectReports(
+                projects, follower, used_files, Inventory(store), store, local_files, routes, None, lambda: None
+            ),
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,

@@ -28,10 +28,11 @@ from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from p2pmods.base.reports.sessions import FailedDownload, SessionReport
     from p2pmods.cli.client.sessions import ProxySession
+    from p2pmods.go.gomod.h1 import GoSum
 
 _LOCAL_SOURCES: Final = (SourceKind.STORE, SourceKind.MODULE_CACHE)
 _REQUIRED_SUFFIXES: Final = (".mod", ".zip")
@@ -43,6 +44,7 @@ class Prefetcher:
     """Carries out plans in one session. Every toolchain that they need is also downloaded for `platforms`."""
 
     def __init__(self, session: ProxySession, scratch: Path, platforms: Sequence[LocalGo] = ()) -> None:
+        self.covered_sums: dict[Path, GoSum] = {}  # the go.sum files of the plans given to `cover`
         self._session = session
         self._scratch = scratch
         self._platforms = platforms
@@ -59,6 +61,7 @@ class Prefetcher:
 
     def cover(self, plan: GetPlan, work: Path | None) -> str:
         """Download everything for the one module in `plan`. Return why `go` would still fail offline, or ""."""
+        self.covered_sums |= plan.sums
         failed = self._download(plan)
         problems = [f"{name}: {reason}" for name, reason in failed.items()]
         if plan.projects and self._go is not None:
@@ -112,6 +115,12 @@ class Prefetcher:
         served, _ = self._session.served()
         wanted = {FileKey(key.module, FileKind.MOD) for key in served if key.kind is FileKind.INFO}
         self._download_files(sorted(wanted.difference(served)))
+
+    def checksum_files(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the checksum database files that `go` has verified, with their names below `cache/download`."""
+        download = self._scratch / "mod" / "cache" / "download"
+        for file in filter(Path.is_file, download.glob("sumdb/**/*")):
+            yield file.relative_to(download).as_posix(), file.read_bytes()
 
     def _download(self, plan: GetPlan) -> dict[str, str]:
         plan.files = {key: None for key in plan.files if key not in self._cached}

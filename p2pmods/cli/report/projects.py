@@ -27,25 +27,15 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
         for item in projects
     ]
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
-    is_missing = any(item["missing"] > item.get("refused", 0) + item.get("direct", 0) for item in readable)
-    direct_advice = direct_files_advice() * any(item.get("direct") for item in readable)
+    is_missing = any(item["missing"] > item.get("refused", 0) for item in readable)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
     start_advice = f"`go` gets these modules only from a running node; start it with `{suggest('start')}`"
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(advice, direct_advice, start_advice * (not is_running)),
+        *hint_lines(advice, start_advice * (not is_running)),
     ]
-
-
-def direct_files_advice() -> str:
-    """Return the hint for a project that lacks modules in Go's module cache."""
-    restore = suggest("run --offline -- go mod download")
-    return (
-        "`go` does not request modules in GOPRIVATE or GONOPROXY from the node, nor any while p2pmods is off; "
-        f"run `go mod download` in the project, or `{restore}` to use the node's copies"
-    )
 
 
 def _readiness(project: ProjectReport) -> str:

@@ -18,19 +18,18 @@ from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.toolchain_selection import FIRST_SWITCHING_GO, LocalGo, local_go, newest
-from p2pmods.go.gomod.module import escape_path, escape_version
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
-from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Mapping
 
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gocmd.project import GoFiles
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters
 _MAX_VERSION_FILE_SIZE: Final = 4096  # bytes
-_LOCAL_PROXY: Final = re.compile(r"[/@](127\.0\.0\.1|localhost|\[::1\]):\d+")
+WRAPPER_PROXY: Final = "run"  # stands for the URL that `p2pmods run` gives to its command
+_LOCAL_PROXY: Final = re.compile(r"http://(?:[^/]*@)?((?:127\.[\d.]+|localhost|\[::1\]):\d+)(/run-)?")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -48,7 +47,7 @@ class BuildMode:
     goprivate: str = ""
     gonoproxy: str = ""
     goenv: str = ""
-    saved_proxy: str = ""  # the local proxy that it used because of `go env -w`, which `p2pmods off` undoes
+    proxies: str = field(default="", compare=False)  # the `local_proxies` of the GOPROXY in its environment
     module_cache: str = field(default="", compare=False)
     at: float = field(default=0.0, compare=False)
 
@@ -63,6 +62,7 @@ class BuildMode:
         modfile = ""
         if files.module_root is not None:
             modfile = os.path.normpath(files.root.absolute()).removeprefix(f"{files.directory}{os.sep}")
+        proxies = local_proxies(environ.get("GOPROXY", ""))
         return cls(
             work=work,
             modfile=modfile,
@@ -75,7 +75,7 @@ class BuildMode:
             gonoproxy=environ.get("GONOPROXY", ""),
             goenv=environ.get("GOENV", ""),
             module_cache=GoSettings(environ).emulate_go_env()["GOMODCACHE"],
-            saved_proxy="" if environ.get("GOPROXY") else _local_proxy(command.settings),
+            proxies="" if proxies == WRAPPER_PROXY else proxies,  # The next build may not have the wrapper.
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -97,6 +97,16 @@ class BuildMode:
         """Return what a user would type to choose the same files, such as `GOWORK=off -mod=mod`."""
         values = {"GOWORK": self.work, "-modfile": self.modfile, "-mod": self.mod}
         return " ".join(f"{name}={value}" for name, value in values.items() if value)
+
+    @property
+    def route_variables(self) -> dict[str, str]:
+        """Its environment variables, other than GOPROXY, that decide where `go` looks for a module."""
+        return {
+            "GOPRIVATE": self.goprivate,
+            "GONOPROXY": self.gonoproxy,
+            "GOENV": self.goenv,
+            "GOMODCACHE": self.module_cache,
+        }
 
     def local_go(self) -> LocalGo | None:
         """Return the `go` command of such a build, which may have been upgraded or removed since. Blocks."""
@@ -128,40 +138,18 @@ class BuildMode:
         return files.with_flags(directory / self.modfile if self.modfile else None, self.mod)
 
 
-def missing_direct_files(modes: Iterable[BuildMode], names: Sequence[str], environ: Mapping[str, str]) -> list[str]:
-    """Return the files that `go` does not request from the node in one of the `modes`, and that its cache lacks.
+def local_proxies(goproxy: str) -> str:
+    """Reduce a GOPROXY to the proxies on this machine that `go` would reach offline, without their secrets.
 
-    No copy in a node helps with these. `names` have the form `PATH@VERSION.KIND`, and `environ` locates the user's
-    Go settings. Blocks.
+    They are separated by `|`. The result is "off" if there are none, and empty if `goproxy` is.
     """
-    missing = set[str]()
-    for goprivate, gonoproxy, goenv, cache, saved_proxy in {
-        (mode.goprivate, mode.gonoproxy, mode.goenv, mode.module_cache, mode.saved_proxy) for mode in modes
-    }:
-        variables = {"GOPRIVATE": goprivate, "GONOPROXY": gonoproxy, "GOENV": goenv, "GOMODCACHE": cache}
-        variables["GOPROXY"] = ""
-        # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
-        values = GoSettings({**environ, **variables} if cache else environ).emulate_go_env()
-        is_bypassed = bool(saved_proxy) and not _local_proxy(values)
-        direct = Patterns("*" if is_bypassed else values.get("GONOPROXY") or values.get("GOPRIVATE", ""))
-        for name in names if direct else ():
-            path, _, file = name.rpartition("@")
-            if direct.matches(path):
-                download = Path(values["GOMODCACHE"], "cache", "download", escape_path(path), "@v", _escape(file))
-                if not os.path.isfile(download):  # noqa: PTH113  # Path.is_file raises some errors.
-                    missing.add(name)
-    return [name for name in names if name in missing]
-
-
-def _local_proxy(settings: Mapping[str, str]) -> str:
-    """Return the host of the first proxy on this machine in GOPROXY, or "" if there is none."""
-    found = _LOCAL_PROXY.search(settings.get("GOPROXY", ""))
-    return "" if found is None else found[1]
-
-
-def _escape(file: str) -> str:
-    version, _, kind = file.rpartition(".")
-    return f"{escape_version(version)}.{kind}"
+    reached = []
+    for entry, separator in re.findall(r"([^,|\s]+)\s*([,|]?)", goproxy):
+        if found := _LOCAL_PROXY.match(entry):
+            reached.append(WRAPPER_PROXY if found[2] else f"http://{found[1]}")
+        if entry in ("off", "direct") or (separator == "," and not entry.startswith("file:")):
+            break  # After a comma, `go` continues only if the response is "not found".
+    return goproxy and ("|".join(reached) or "off")
 
 
 def _started_go(program: Path | None, environ: Mapping[str, str]) -> tuple[LocalGo | None, str]:

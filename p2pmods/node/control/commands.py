@@ -151,8 +151,8 @@ async def _refusals(node: CommandTarget, request: ControlRequest) -> RefusalsRep
 
 
 @route("GET", "projects", allows_dashboard=True)
-async def _projects(node: CommandTarget, _request: ControlRequest) -> ProjectsReport:
-    return await trio.to_thread.run_sync(node.commands.projects.report)
+async def _projects(node: CommandTarget, request: ControlRequest) -> ProjectsReport:
+    return await trio.to_thread.run_sync(node.commands.projects.report, request.query.get("proxies", ""))
 
 
 @route("POST", "projects")

@@ -40,10 +40,10 @@ from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
+from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_routes
 from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
-from p2pmods.cli.report.projects import direct_files_advice
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, first_few, hint_lines, plural, table, warn
@@ -53,12 +53,13 @@ from p2pmods.config.machine_labels import read_names, unambiguous_names
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.go.gocmd.arguments import plain_build
-from p2pmods.go.gocmd.build_mode import BuildMode, missing_direct_files
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
+from p2pmods.protocol.replication.needs import Need
 from p2pmods.store.datadir.layout import Layout, pinned_path
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.cli_json_output import CheckReport
     from p2pmods.base.reports.mesh import SwarmReport
     from p2pmods.base.reports.modules import DeniedVersion, LocationsReport
+    from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
     from p2pmods.go.gocmd.project import GoFiles
@@ -102,7 +104,8 @@ class BuildVerdict:
       checksum record that is not cached.
     - `fallback_reason` explains why go.sum decided instead of `go`, if it did.
     - `denied` are the versions that the build needs and that the node refuses to serve.
-    - `direct` are the missing files that `go` does not request from the node.
+    - `direct` are the missing files that `go` does not request from the node. `direct_hint` says how to get them,
+      unless `p2pmods get` does that.
     - `built_with` has the settings of an earlier build, if that is the one that lacks files.
     """
 
@@ -115,6 +118,7 @@ class BuildVerdict:
     fallback_reason: str = ""
     denied: tuple[DeniedVersion, ...] = ()
     direct: tuple[str, ...] = ()
+    direct_hint: str = ""
     built_with: str = ""
 
 
@@ -144,10 +148,11 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     with _team_policy(config):
         verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
         mode = BuildMode.of(command, files)
+        routes = shell_routes(config, find_node(data_dir))
         if not os.environ.get("CI"):  # A job builds with `p2pmods run`, which requests private modules too.
-            verdict = _with_direct(verdict, mode)
+            verdict = _with_direct(verdict, files, routes, replace(mode, proxies=shell_proxies()))
         if not str(mode) and directory.samefile(files.directory):  # Otherwise the user asks about one build.
-            verdict = _with_earlier_builds(verdict, files, data_dir)
+            verdict = _with_earlier_builds(verdict, files, routes)
     record_use(directory, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
@@ -265,16 +270,45 @@ def _with_denied(verdict: BuildVerdict) -> BuildVerdict:
     return replace(verdict, builds=verdict.builds and not refused, states=states)
 
 
-def _with_direct(verdict: BuildVerdict, mode: BuildMode) -> BuildVerdict:
+def _with_direct(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes, mode: BuildMode) -> BuildVerdict:
     """Return `verdict`, changed to a failure if `go` bypasses the node for a file that its own cache lacks."""
-    direct = missing_direct_files([mode], list(map(str, verdict.required.files)), os.environ)
-    states = {state: [name for name in listed if name not in direct] for state, listed in verdict.states.items()}
-    states["nowhere"] += direct
-    return replace(verdict, builds=False, states=states, direct=tuple(direct)) if direct else verdict
+    route = routes.of(mode)
+    project = files.read()
+    required = verdict.required
+    if verdict.builds and not route.uses_node and required.toolchain is None:  # An unpacked one was not requested.
+        name, file = required_toolchain(files, project.mods, mode.environ(os.environ))
+        if file is not None and route.lacks(Need(str(file))):
+            required = replace(required, toolchain=name, toolchain_file=file)
+    absent = {*verdict.states["peer"], *verdict.states["nowhere"]}
+    needs = [Need(str(key), project.sums.h1(key) or "") for key in required.all]
+    lacking = [need.name for need in needs if route.lacks(need)]
+    if not lacking:
+        return verdict
+    hint = ""
+    if not routes.is_workstation:
+        hint = f"run `{suggest('run -- go mod download')}` in the project"
+    elif variables := _other_variables(mode):
+        hint = f"run `{suggest('get .')}` in the project with the settings of its earlier build: {variables}"
+    direct = dict.fromkeys(name for name in lacking if name not in absent)
+    here = [name for name in verdict.states["here"] if name not in direct]
+    states = {**verdict.states, "here": here, "nowhere": [*verdict.states["nowhere"], *direct]}
+    return replace(verdict, builds=False, required=required, states=states, direct=tuple(direct), direct_hint=hint)
 
 
-def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, data: Path) -> BuildVerdict:
+def _other_variables(mode: BuildMode) -> str:
+    """Return the variables that give `mode` another route than this shell has, as the user would type them."""
+    shell = shell_mode().route_variables
+    return " ".join(
+        f"{name}={quoted(printable(value, 500))}"
+        for name, value in mode.route_variables.items()
+        if value != shell[name]
+    )
+
+
+def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes) -> BuildVerdict:
     """Return the verdict on the first recorded way of building the project that fails, or else `verdict`."""
+    data = routes.data
+    shell = shell_mode()
     known = Projects(data, time.time, ProjectLimits()).find(str(files.directory))
     for mode in known.modes if known is not None and verdict.builds and not os.environ.get("CI") else ():
         if (used := mode.find_files(files.directory)) is None:
@@ -285,7 +319,11 @@ def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, data: Path) -> B
             _, toolchain = required_toolchain(used, project.mods, mode.environ(os.environ), mode.local_go())
             required = _required_files(need.key for need in needs_of(project, toolchain).build)
             other = replace(_with_denied(_locate_files(data, required, used)), built_with=str(mode))
-        if not (other := _with_direct(other, mode)).builds:
+        # This command replaces the recorded GOPROXY, and `p2pmods run` also overrides GONOPROXY.
+        current = replace(mode, proxies=shell.proxies)
+        if shell.proxies == WRAPPER_PROXY:
+            current = replace(current, gonoproxy=shell.gonoproxy)
+        if not (other := _with_direct(other, used, routes, current)).builds:
             return other
     return verdict
 
@@ -397,9 +435,11 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
         notes.append(f"They are needed because the project was built with `{printable(verdict.built_with, 500)}`.")
         return [*lines, *notes, "hint: run that build again while you are online"]
     if verdict.direct:
-        notes += hint_lines(direct_files_advice())
-        if reasons.keys() >= set(missing):
-            return [*lines, *notes]
+        notes.append("With your GOPROXY and GONOPROXY settings, `go` does not request these files from the node.")
+    if verdict.direct_hint:
+        return [*lines, *notes, *hint_lines(verdict.direct_hint)]
+    if reasons.keys() >= set(missing):
+        return [*lines, *notes, _prefetch_hint(directory)]
     if verdict.holders is None:
         notes += [
             "Peers were not checked, because the node is not running.",

@@ -14,6 +14,7 @@ from p2pmods.base.errors import UserError, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
+from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.modules.get_plan import GetPlan, is_ci_job, plan_targets
 from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.report.failures import failure_lines
@@ -74,8 +75,8 @@ class GetOutcome:
 @json_option
 @with_settings
 def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = False, as_json: bool) -> int:
-    """Downloads modules into the node's cache, so that you and your peers can build offline later. It does not change
-    go.mod.
+    """Downloads modules into the node's cache, so that you and your peers can build offline later. Modules that `go`
+    does not request from the node also go into Go's module cache. It does not change go.mod.
 
     TARGET is a project directory (default: the current directory), a MODULE[@VERSION], or a go.mod, go.sum or
     go.work file. Outside CI, a directory includes the modules below it, and their recent branches and tags.
@@ -85,7 +86,7 @@ def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = Fa
       p2pmods get golang.org/x/text@v0.3.0  # a module and its dependencies
       p2pmods get . --build                 # also teammates' compiled packages
     """
-    return get_targets(flags, targets, build=build, as_json=as_json)
+    return get_targets(flags, targets, build=build, as_json=as_json, is_for_go=True)
 
 
 def get_targets(
@@ -94,10 +95,11 @@ def get_targets(
     *,
     build: bool = False,
     as_json: bool = False,
+    is_for_go: bool = False,
     platforms: Sequence[LocalGo] = (),
 ) -> int:
-    """Download `targets`, print the result and return the exit status. See `fetch_targets` for `platforms`."""
-    with fetch_targets(flags, targets, unblocks=True, platforms=platforms) as outcome:
+    """Download `targets`, print the result and return the exit status. See also `fetch_targets`."""
+    with fetch_targets(flags, targets, unblocks=True, is_for_go=is_for_go, platforms=platforms) as outcome:
         compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):
             report = outcome.session.end()
@@ -177,6 +179,7 @@ def fetch_targets(
     *,
     must_prove: bool = False,
     unblocks: bool = False,
+    is_for_go: bool = False,
     platforms: Sequence[LocalGo] = (),
 ) -> Iterator[GetOutcome]:
     """Download `targets` and their dependencies, and yield the outcome while the session is still open.
@@ -184,8 +187,11 @@ def fetch_targets(
     This waits for the files to be verified against the checksum database. A CI job whose node outlives this command
     does not wait for the files that go.sum lists, unless `must_prove` is set. With `unblocks`, a target that is an
     exact MODULE@VERSION lifts `p2pmods rm`. Toolchains are also downloaded for `platforms`. After the block, this
-    prints what was not covered.
+    prints what was not covered. With `is_for_go`, the files that `go` would not request from the node also go into
+    Go's module cache, except in CI and on a server.
     """
+    from p2pmods.cli.go.shell_route import shell_mode, shell_routes
+    from p2pmods.cli.modules.get_direct import add_direct_files
     from p2pmods.cli.modules.get_repository import Coverage, RepositoryGet
     from p2pmods.cli.modules.get_with_go import Prefetcher
 
@@ -218,11 +224,15 @@ def fetch_targets(
             if plan.named and len(targets) > 1 and (must_prove or not is_ci_job()):
                 prefetcher.download_upgrades()
             prefetcher.download_go_mods()
-        served, _ = session.served()
-        files = list(served)
-        if is_ci_job() and node.outlives_command and pins is not None and not (must_prove or platforms):
-            files = [key for key in files if pins.request_h1(key) is None]
-        unproven = _prove(node, files, is_offline=is_offline)
+            served, _ = session.served()
+            files = list(served)
+            if is_ci_job() and node.outlives_command and pins is not None and not (must_prove or platforms):
+                files = [key for key in files if pins.request_h1(key) is None]
+            unproven = _prove(node, files, is_offline=is_offline)
+            if is_for_go and not is_ci_job():
+                routes = shell_routes(load_settings(flags, show_notices=False), node)
+                if routes.is_workstation:
+                    failed = add_direct_files(routes.of(shell_mode()), session, plan, prefetcher) | failed
         yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage)
         if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.
             coverage.print_omitted()

@@ -15,6 +15,7 @@ from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory
+from p2pmods.cli.go.shell_route import shell_proxies
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
@@ -44,7 +45,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
     directory = data_directory(data)
     report: ProjectsReport = {"projects": [], "replication": None}
     with suppress(NoStore), connect_to_node(directory) as node:
-        report = node.get("projects")
+        report = node.get("projects", {"proxies": shell_proxies()})
         if "replication" not in report:
             raise NodeTooOld
     if as_json:

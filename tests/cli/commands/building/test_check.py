@@ -68,7 +68,8 @@ def project(home: Path, build_cache: Path, monkeypatch: pytest.MonkeyPatch) -> P
         "P2PMODS_MODULE_CACHE": "off",
         "GOTOOLCHAIN": "local",
         "GOSUMDB": "off",
-        "GOPROXY": "off",
+        "P2PMODS_LISTEN": "127.0.0.1:9",
+        "GOPROXY": "http://127.0.0.1:9",  # `go` uses the node.
         "GOVCS": "*:off",
         "GOCACHE": str(build_cache),
         "GOENV": "off",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 
 import pytest
 import trio
@@ -95,34 +94,33 @@ async def test_readiness_follows_the_files_of_every_build_at_once(home):
 
 @pytest.mark.slow
 @pytest.mark.go
-async def test_only_the_module_cache_counts_for_a_path_that_bypasses_the_node(home):
-    sandbox = Sandbox(home)
+@pytest.mark.parametrize(
+    ("saved", "shell"),
+    [
+        (f"GOPRIVATE={COLOR.path}", {}),
+        ("GOPROXY=http://127.0.0.1:9", {}),  # It is on loopback, like a node.
+        ("", {"GOPROXY": "off"}),
+    ],
+)
+async def test_only_the_module_cache_counts_where_go_bypasses_the_node(machine, saved, shell):
+    ann = machine("ann")
+    sandbox, cache = ann.sandbox, ann.home / "mod"
     project = sandbox.project(COLOR)
-    env = {"GOENV": str(home / "env"), "GOMODCACHE": str(home / "mod"), "CI": ""}
-    async with sandbox.upstream.running():
-        assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
-    (home / "env").write_text(f"GOPRIVATE={COLOR.path}\n")
+    env = ann.env | {"GOMODCACHE": str(cache), "P2PMODS_MESH": "off"}
+    uses_node = f"GOPROXY=http://{env['P2PMODS_LISTEN']}\n"
+    ann.goenv.write_text(uses_node)
+    assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
+    assert not list(cache.rglob("*.zip"))
+    ann.goenv.write_text(f"{uses_node}GOPRIVATE={COLOR.path}\nGONOPROXY=p2pmods\n")
+    assert (await readiness(sandbox, project, **env))[0] == [True] * 3
+    ann.goenv.write_text(f"{uses_node}{saved}\n")
+    env |= shell
+    assert "2 files missing" in (await sandbox.p2pmods("projects", **env)).out
+    assert (await sandbox.p2pmods("check", cwd=project, **env)).out.count("hint:") == 1
     verdicts, table = await readiness(sandbox, project, **env)
-    assert (verdicts, "go mod download" in table) == ([False] * 3, True)
-    (home / "env").write_text(f"GOPRIVATE={COLOR.path}\nGONOPROXY=p2pmods\n")
+    assert (verdicts, "get .`" in table) == ([False] * 3, True)
+    assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
     assert (await readiness(sandbox, project, **env))[0] == [True] * 3
-    (home / "env").write_text(f"GOPRIVATE={COLOR.path}\n")
-    shutil.copytree(sandbox.data / "modules", home / "mod" / "cache" / "download")
-    assert (await readiness(sandbox, project, **env))[0] == [True] * 3
-
-
-@pytest.mark.slow
-@pytest.mark.go
-async def test_only_the_module_cache_counts_once_goproxy_no_longer_has_the_node(home):
-    sandbox = Sandbox(home)
-    project = sandbox.project(COLOR)
-    env = {"GOENV": str(home / "env"), "GOMODCACHE": str(home / "mod"), "GOPROXY": "", "CI": ""}
-    async with sandbox.upstream.running():
-        (home / "env").write_text(f"GOPROXY={sandbox.upstream.url}\n")  # It is on loopback, like a node.
-        assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
-    assert (await readiness(sandbox, project, **env))[0] == [True] * 3
-    (home / "env").write_text("GOPROXY=off\n")
-    assert (await readiness(sandbox, project, **env))[0] == [False] * 3
 
 
 @pytest.mark.slow

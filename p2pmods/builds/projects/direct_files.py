@@ -1,0 +1,96 @@
+"""Decides which files `go` does not request from the node. Offline, only Go's own module cache can supply those.
+
+These *direct* files are the ones that GONOPROXY matches, or all files if GOPROXY does not lead to the node.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.errors import UserError
+from p2pmods.config.self_address import SelfAddresses
+from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.values import Address
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, local_proxies
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.paths import is_toolchain
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.store.module_cache import ModuleCache
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from p2pmods.config import Config
+    from p2pmods.go.gocmd.build_mode import BuildMode
+    from p2pmods.protocol.replication.needs import Need
+
+_NO_ADDRESSES: Final = SelfAddresses(Address("", 0))
+
+
+@dataclass(frozen=True, slots=True)
+class GoRoute:
+    """Where one kind of build gets its modules. `no_proxy` is its effective GONOPROXY."""
+
+    cache: ModuleCache
+    no_proxy: Patterns
+    uses_node: bool
+
+    def is_direct(self, path: str) -> bool:
+        return not self.uses_node or self.no_proxy.matches(path)
+
+    def lacks(self, need: Need) -> bool:
+        """Return whether the file is direct, and `go` could not use it from its cache. Blocks."""
+        if not self.is_direct(need.path):
+            return False
+        if is_toolchain(need.path) and not self.uses_node and not self.cache.has_checksum_record(need.key.module):
+            return True  # `go` verifies a toolchain at every start.
+        return not self.cache.has(need.key) or self.cache.contradicts(need.key, need.h1)
+
+
+@dataclass(frozen=True, slots=True)
+class GoRoutes:
+    """Reads Go's settings, which `environ` locates, for the node of the directory `data`, which has `addresses`."""
+
+    data: Path
+    environ: Mapping[str, str]
+    addresses: SelfAddresses = _NO_ADDRESSES
+    is_server: bool = False
+
+    @classmethod
+    def to_node(cls, config: Config, environ: Mapping[str, str], url: str | None = None) -> GoRoutes:
+        """Return the routes for the node that has `config` and, if it is running, `url`."""
+        return cls(config.data, environ, SelfAddresses(config.listen, url), config.is_server)
+
+    @property
+    def is_workstation(self) -> bool:
+        """Whether plain `go` commands matter. A CI job uses `p2pmods run`, and a server serves other machines."""
+        return not self.is_server and not self.environ.get("CI")
+
+    def of(self, mode: BuildMode) -> GoRoute:
+        """Return the route that a build in `mode` would take now. Blocks."""
+        variables = {**mode.route_variables, "GOPROXY": ""}
+        # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
+        is_recorded = bool(mode.module_cache)
+        values = GoSettings({**self.environ, **variables} if is_recorded else self.environ).emulate_go_env()
+        proxies = mode.proxies or local_proxies(values.get("GOPROXY", ""))
+        return GoRoute(
+            ModuleCache(Path(values["GOMODCACHE"])),
+            Patterns(values.get("GONOPROXY") or values.get("GOPRIVATE", "")),
+            uses_node=not is_recorded or not self.is_workstation or any(map(self._is_node, proxies.split("|"))),
+        )
+
+    def missing(self, modes: Iterable[BuildMode], needs: Sequence[Need]) -> list[str]:
+        """Return the names of the direct files that Go's cache lacks in one of the `modes`. Blocks."""
+        routes = list(map(self.of, modes))
+        return [need.name for need in needs if any(route.lacks(need) for route in routes)]
+
+    def _is_node(self, url: str) -> bool:
+        if url == WRAPPER_PROXY or self.addresses.matches(url):
+            return True
+        with suppress(UserError):  # `doctor` reports a damaged record.
+            record = read_setup_record(self.data)
+            return record is not None and replace(self.addresses, recorded=record.node).matches(url)
+        return False

@@ -1,0 +1,41 @@
+"""Finds out where a plain `go` command in the user's shell would get its modules."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from p2pmods.builds.projects.direct_files import GoRoutes
+from p2pmods.go.gocmd.build_mode import BuildMode, local_proxies
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.verdict import is_server
+
+if TYPE_CHECKING:
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.config import Config
+
+
+def shell_proxies() -> str:
+    """Return the `local_proxies` of this shell's GOPROXY variable."""
+    return local_proxies(os.environ.get("GOPROXY", ""))
+
+
+def shell_mode() -> BuildMode:
+    """Return a mode with those of this shell's variables that decide the route."""
+    return BuildMode(
+        goprivate=os.environ.get("GOPRIVATE", ""),
+        gonoproxy=os.environ.get("GONOPROXY", ""),
+        goenv=os.environ.get("GOENV", ""),
+        proxies=shell_proxies(),
+        module_cache=GoSettings(os.environ).emulate_go_env()["GOMODCACHE"],
+    )
+
+
+def shell_routes(config: Config, node: RunningNode | None) -> GoRoutes:
+    """Return the routes to the node that has `config`. `node` is that node, if it is running."""
+    routes = GoRoutes.to_node(config, os.environ, None if node is None else node.api)
+    if node is None or not node.outlives_command or not routes.is_workstation:
+        return routes
+    status = node.get("status")  # It may have been started with other settings than this command has.
+    return replace(routes, is_server=is_server(status) or bool(status["mesh"].get("seed")))

@@ -1,0 +1,91 @@
+"""The last phase of `p2pmods get`: put the files that `go` does not request from the node into Go's module cache."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import httpx
+
+from p2pmods.base.errors import P2pmodsError, describe_error
+from p2pmods.base.problems import Problem
+from p2pmods.builds.projects.cache_writer import CacheBeingCleaned, CacheWriter
+from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
+from p2pmods.cli.client.sessions import parse_error_text
+from p2pmods.cli.modules.get_download import CONNECT_TIMEOUT
+from p2pmods.cli.terminal.progress import waiting
+from p2pmods.go.gomod.module import FileKey, FileKind
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from p2pmods.builds.projects.direct_files import GoRoute
+    from p2pmods.cli.client.sessions import ProxySession
+    from p2pmods.cli.modules.get_plan import GetPlan
+    from p2pmods.cli.modules.get_with_go import Prefetcher
+    from p2pmods.go.gomod.h1 import GoSum
+
+_OTHER_CONTENT: Final = Problem(
+    "Go's module cache has other content for this version than go.sum lists",
+    "run `go clean -modcache`, and then run this again",
+)
+
+
+def add_direct_files(route: GoRoute, session: ProxySession, plan: GetPlan, prefetcher: Prefetcher) -> dict[str, str]:
+    """Add the direct files that `session` has served for `plan`, and return the failures by name."""
+    cache = route.cache
+    files = _choose_files(route, session, plan, prefetcher.covered_sums)
+    failed = {str(key): str(_OTHER_CONTENT) for key, h1 in files.items() if cache.contradicts(key, h1)}
+    missing = {key: h1 for key, h1 in files.items() if not cache.has(key)}
+    writer = CacheWriter(cache, is_cleaning_module_cache)
+    try:
+        with waiting("filling Go's module cache"):
+            if missing:
+                failed |= _copy(session, writer, missing)
+            if not route.uses_node:
+                # `go` verifies a toolchain, and a module that go.sum lacks, with these records and tiles.
+                for name, content in prefetcher.checksum_files():
+                    writer.add_bytes(name, content)
+    except CacheBeingCleaned as error:
+        failed["Go's module cache"] = str(error)
+    except (OSError, P2pmodsError, httpx.HTTPError) as error:
+        hint = "check that GOMODCACHE is your own directory and has free space, and run this again"
+        failed["Go's module cache"] = str(Problem(f"cannot add to {cache.directory}: {describe_error(error)}", hint))
+    return failed
+
+
+def _choose_files(
+    route: GoRoute, session: ProxySession, plan: GetPlan, covered: Mapping[Path, GoSum]
+) -> dict[FileKey, str | None]:
+    """Return the files to add, with their hashes in the working tree's go.sum files.
+
+    A private tag may have moved, so a private version is added only if the working tree or a named module needs it.
+    """
+    served, private = session.served()
+    trees = [directory.resolve() for directory in plan.directories]
+    nested = [sums for path, sums in covered.items() if any(map(path.is_relative_to, trees))]
+    own = [*plan.sums.values(), *nested]
+    files: dict[FileKey, str | None] = {}
+    for key in served:
+        path = key.module.path
+        if not route.is_direct(path):
+            continue
+        h1 = next(filter(None, (sums.h1(key) for sums in own)), None)
+        is_public = path not in private and not route.no_proxy.matches(path)
+        # `go list -m all` reads the `.info` files of versions that go.sum omits.
+        if h1 or is_public or key in plan.files or key.kind is FileKind.INFO or (plan.named and not trees):
+            files[key] = h1
+    return files
+
+
+def _copy(session: ProxySession, writer: CacheWriter, files: Mapping[FileKey, str | None]) -> dict[str, str]:
+    failed = {}
+    timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT)
+    with httpx.Client(timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501 - loopback
+        for key, h1 in files.items():
+            with client.stream("GET", f"{session.url}/{key.url_path}") as response:
+                if response.is_success:
+                    writer.add(key, response.iter_bytes(), h1)
+                else:
+                    failed[str(key)] = parse_error_text(response.read().decode(errors="replace"))
+    return failed
