@@ -43,6 +43,7 @@ from simulations.lab import (
 from simulations.lab.caddy_subsets import make_subsets
 from simulations.lab.day import runner as day_runner
 from simulations.lab.day.catalog import real_catalog, synthetic_catalog
+from simulations.lab.day.company import Via
 from simulations.lab.fault_runner import FaultRunner, format_verdicts
 from simulations.lab.faults import FAULTS
 from simulations.lab.flash_crowd import FlashCrowd, StormResult
@@ -276,6 +277,7 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     parts = _chosen(options.only, {name: name for name in ("twin", "outage")})
     plan = replace(plan, episodes=plan.episodes if "twin" in parts else (), has_outage="outage" in parts)
     plan = replace(plan, tasks=_chosen(options.tasks, {name: name for name in day_runner.task_names()}))
+    plan = replace(plan, via=Via(options.private_via))
     days = []
     for day in day_runner.run_days(plan, base, range(options.seed, options.seed + options.days), options.jobs):
         print(day.describe(), flush=True)
@@ -513,6 +515,12 @@ def _parser() -> argparse.ArgumentParser:
         "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
     )
     add("--tasks", metavar="NAME,…", help="do only these tasks beside the twin in `day` (default: all)")
+    add(
+        "--private-via",
+        choices=[via.value for via in Via],
+        default=Via.NODE,
+        help="put the twin's member and one teammate on this route in `day` (default: %(default)s)",
+    )
     add("--real", action="store_true", help="use real modules in `day`, `workshop` or `crowd`, not generated ones")
     add("--laptops", metavar="KIND,…", help=f"use these laptops in `workshop`: {', '.join(Laptop)} (default: all)")
     add("--students", type=int, default=30, metavar="N", help="run N students in `crowd` (default: %(default)s)")

@@ -1,7 +1,8 @@
 """The `day` scenario: a team does a random day's work, and must be able to repeat it during an outage.
 
 Start with `runner.py`. `catalog.py` has the public modules, `site.py` the machines and their network, `work.py` the
-day and the record of it, and `outage.py` the checks that follow from that record.
+day and the record of it, and `outage.py` the checks that follow from that record. `fetched_commits.py` adds the
+commits that members first build during the outage.
 
 `twin.py` runs one member's commands with `go` alone too, and `twin_rules.py` compares the results. `troubled_work.py`
 gives that member more work, with the repositories of `monorepo.py` and the faults of `trouble.py`. `mishaps.py` adds

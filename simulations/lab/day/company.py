@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final
 
 from simulations.lab.external_services import CODE_HOST
@@ -23,6 +24,22 @@ GITHUB_SSH: Final = f"{ON_GITHUB}/ssh-"
 SSH_ROUTES: Final = (SELF_HOSTED_SSH, GITHUB_SSH)
 ROUTES: Final = (SELF_HOSTED_HTTPS, GITHUB_HTTPS, *SSH_ROUTES)
 LARGE_REPOSITORIES: Final = {route: f"{route}mono" for route in ROUTES}
+OTHER_PROXY: Final = "other"  # The directory of the lab's proxy that stands for a proxy in a Makefile.
+
+
+class Via(StrEnum):
+    """Where a member's `go` requests private modules. The values are those of `--private-via`."""
+
+    GIT = "git"
+    NODE = "node"
+
+
+def mentions_private(text: str) -> bool:
+    return any(owner in text for owner in OWNERS)
+
+
+def is_for_other_proxy(request: str) -> bool:
+    return request.startswith(f"/{OTHER_PROXY}/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +60,7 @@ class Conventions:
 
     def is_leak(self, request: str) -> bool:
         """Return whether the public proxy must not get a request with this path."""
-        path = re.sub("!([a-z])", lambda match: match[1].upper(), request)
+        path = re.sub("!([a-z])", lambda match: match[1].upper(), request.removeprefix(f"/{OTHER_PROXY}"))
         if path.startswith(f"/{self.wildcard_owner}/@"):  # `OWNER/*` does not match OWNER, so `go` requests that too.
             return False
         return any(private in path for private in (*OWNERS, f"/lookup/{UNLISTED}"))

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
+from simulations.bench.workspace import python
 from simulations.lab.external_services import NETNS_CONFIG
 from simulations.lab.workstation import Workstation
 
@@ -44,6 +46,12 @@ class StockLaptop(Workstation):
 
     def close(self) -> None:
         os.close(self._user_namespace)
+
+
+def under_run(line: str) -> str:
+    """Return the shell line that runs a `go` command, which may begin with variables, under `p2pmods run`."""
+    command = line if line.startswith("go ") else f"env {line}"
+    return f"{shlex.join(python('-m', 'p2pmods'))} run -- {command}"
 
 
 def _open_user_namespace() -> int:

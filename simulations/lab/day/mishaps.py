@@ -8,11 +8,20 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.catalog import LARGE_SIZE, VERSIONS, Package
-from simulations.lab.day.company import GITHUB_HTTPS, PARTNER, ROUTES, SELF_HOSTED_HTTPS, SSH_ROUTES, UNLISTED
+from simulations.lab.day.catalog import LARGE_SIZE, VERSIONS, Package, go_mod, go_source
+from simulations.lab.day.company import (
+    GITHUB_HTTPS,
+    OTHER_PROXY,
+    PARTNER,
+    ROUTES,
+    SELF_HOSTED_HTTPS,
+    SSH_ROUTES,
+    UNLISTED,
+)
 from simulations.lab.day.library import Library
+from simulations.lab.day.toolchain import PROXY_URL
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Server, Trouble
-from simulations.lab.day.twin import Job, Promise
+from simulations.lab.day.twin import Case, Job, Promise
 
 if TYPE_CHECKING:
     import random
@@ -150,6 +159,69 @@ class Mishaps:
         library = self._library(f"{UNLISTED}-")
         self._run(Job(self._day.project("unlisted"), f"GOSUMDB=off go get {library.path}@{_FIRST}"))
 
+    def get_slashed_branch(self, route: str) -> None:
+        library = self._library(route)
+        library.git("switch", "-qc", "feature/login")
+        library.git("commit", "-qm", "change", "--allow-empty")
+        project = self._day.project("slash", library.path)
+        self._run(Job(project, f"go get {library.path}@feature/login", case=Case.SLASH))
+        self._finished.append(project)
+
+    def upgrade_replaced(self, route: str) -> None:
+        """Upgrade a replaced library, which only the newer release of another dependency requires."""
+        library, service = self._library(route), self._library(route)
+        library.release(_SECOND)
+        requirements = f"{go_mod(service.path)}require {library.path} {_FIRST}\n"
+        service.commit({"go.mod": requirements.encode(), "lib.go": go_source("lib", library.path).encode()}, _SECOND)
+        project = self._day.project("forked", library.path, service.path)
+        self._run(Job(project, f"go get {service.path}@{_SECOND}"))
+        self._day.replace_locally(project, library.path, "fork")
+        self._run(Job(project, f"go get {library.path}@latest", case=Case.REPLACED))
+        self._finished.append(project)
+
+    def get_tagged_together(self, route: str) -> None:
+        """Add a library, and then the module in its subdirectory, which has the same version."""
+        library = self._library(route)
+        nested = f"{library.path}/api"
+        files = {"go.mod": go_mod(library.path), "api/go.mod": go_mod(nested)}
+        files |= dict.fromkeys(("lib.go", "api/lib.go"), go_source("lib"))
+        library.commit({name: text.encode() for name, text in files.items()}, _SECOND)
+        library.git("tag", f"api/{_SECOND}")
+        project = self._day.project("nested", library.path, nested)
+        self._run(Job(project, f"go get {library.path}@{_SECOND}"))
+        self._run(Job(project, f"go get {nested}@{_SECOND}", case=Case.TAGGED_TOGETHER))
+        self._finished.append(project)
+
+    def upgrade_to_patch(self, route: str) -> None:
+        library = self._library(route)
+        project = self._day.project("patched", library.path)
+        self._run(Job(project, f"go get {library.path}@{_FIRST}"))
+        library.release("v1.0.1")
+        library.release(_SECOND)
+        self._run(Job(project, f"go get -u=patch {library.path}", case=Case.PATCH))
+        self._finished.append(project)
+
+    def stop_node(self, route: str) -> None:
+        """Add a private and a public module while the node is stopped, and nothing can start it on demand."""
+        member, library = self._site.twinned, self._library(route)
+        project = self._day.project("stopped", library.path)
+        self._day.note(member.name, "p2pmods stop")
+        member.p2pmods("stop")
+        for path in (library.path, self._rng.choice(self._catalog.libraries).path):
+            self._run(Job(project, f"go get {path}@latest", case=Case.STOPPED_NODE))
+        self._day.note(member.name, "p2pmods start")
+        member.p2pmods("start")
+        self._day.expect_reconnect()
+        self._finished.append(project)
+
+    def override_goproxy(self, route: str) -> None:
+        """Add a private and a public module with the GOPROXY of a Makefile."""
+        private, public = self._library(route).path, self._rng.choice(self._catalog.libraries).path
+        project = self._day.project("makefile", private, public)
+        line = f"GOPROXY={PROXY_URL}/{OTHER_PROXY},direct go get {private}@latest {public}@latest"
+        self._run(Job(project, line, case=Case.OTHER_PROXY))
+        self._finished.append(project)
+
     def _mistype(self, path: str, version: str) -> None:
         """Misspell the repository, the tag, the branch and the package, before or after the correct command."""
         project = self._day.project("typo")
@@ -204,5 +276,11 @@ def random_mishaps(rng: random.Random) -> list[Mishap]:
         Mishaps.delete_repository: ROUTES,
         Mishaps.interrupt_git: ROUTES,
         Mishaps.switch_toolchain: ROUTES,
+        Mishaps.get_slashed_branch: ROUTES,
+        Mishaps.upgrade_replaced: ROUTES,
+        Mishaps.get_tagged_together: ROUTES,
+        Mishaps.upgrade_to_patch: ROUTES,
+        Mishaps.stop_node: ROUTES,
+        Mishaps.override_goproxy: ROUTES,
     }
     return [*map(Mishap, fixed), *(Mishap(task, rng.choice(choices)) for task, choices in routes.items())]

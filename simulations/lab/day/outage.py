@@ -1,4 +1,8 @@
-"""The checks during the outage. Every command gets one attempt, in a new directory and with an empty module cache."""
+"""The checks during the outage. Every command gets one attempt.
+
+Most run in a new directory and with an empty module cache. On the git route, those that need a private module
+run under `p2pmods run`. Fetched commits and ready projects must work there without it, from the member's own cache.
+"""
 
 from __future__ import annotations
 
@@ -10,48 +14,42 @@ import shutil
 import subprocess
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from simulations.lab.day.company import Via, is_for_other_proxy, mentions_private
+from simulations.lab.day.laptop import under_run
+from simulations.lab.day.results import PRIVACY, Result
 from simulations.lab.day.site import Place
 from simulations.lab.day.work import Command
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
+    from simulations.lab.day.fetched_commits import FetchedCommit
     from simulations.lab.day.site import Site
     from simulations.lab.day.work import Run, Workday
     from simulations.lab.workstation import Workstation
 
 COMMAND_TIMEOUT: Final = 45  # Seconds after which a command counts as failed.
-ON_MEMBER: Final = "on a member"
+ON_MEMBER: Final = "node route, plain `go`"
+PUBLIC_ON_GIT: Final = "git route, plain `go`"
+WITH_RUN: Final = "git route, `p2pmods run`"
+FETCHED: Final = {via: f"{via} route, fetched commit, plain `go`" for via in Via}
+MEMBER_CHECKS: Final = (*FETCHED.values(), PUBLIC_ON_GIT, WITH_RUN, ON_MEMBER)
 IN_CI: Final = "in a CI job"
 READY: Final = "reported as ready"
 COPIES: Final = "reported copies"
 MIXED: Final = "copied between versions"
-PRIVACY: Final = "private paths stay private"
+ADVICE: Final = "`status` recommends `run`"
+_MODULE_CACHE: Final = "go/pkg/mod"  # In the home directory.
+_REPORTED_CACHE: Final = "reported-modules"  # A copy of it from the moment of the reports, which no node adds to.
 _COMMANDS_PER_JOB: Final = 10  # Starting a job costs as much CPU time as this many commands.
 _TIMED_OUT: Final = 124  # The exit status of `timeout`.
+_ADVICE: Final = re.compile(r"fetched commits.*p2pmods run\b")
 _PROJECT_ROW: Final = re.compile(r"^(/\S+) {2,}(\S.*?) {2,}([0-9]*)", re.MULTILINE)
-
-
-@dataclass(frozen=True, slots=True)
-class Result:
-    """The result of one check. `failure` is empty if it passed.
-
-    `seconds` is the time that a member's command took, and `waited` the part of it in which neither the command nor
-    a node was using a processor. `exception` names the exception to a rule without which the check would have failed.
-    """
-
-    check: str
-    kind: str
-    machine: str
-    subject: str
-    failure: str
-    seconds: float = 0.0
-    waited: float = 0.0
-    exception: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +73,24 @@ class Outage:
         self._claims: list[Claim] = []
         self._alone: dict[tuple[Workstation, Command], str] = {}
 
+    def check_advice(self) -> None:
+        """Check that `status` says what works with plain `go` and what needs `run`, but only on the git route."""
+        for member in self._site.online():
+            via = self._site.via[member]
+            status = member.p2pmods("status", check=False)
+            is_correct = bool(_ADVICE.search(status)) == (via is Via.GIT)
+            failure = "" if is_correct else status or "no output"
+            self.results.append(Result(ADVICE, f"{via} route", member.name, "p2pmods status", failure))
+
+    def build_fetched(self, commit: FetchedCommit) -> None:
+        """Merge a commit in the member's own clone, and at once use it with plain `go` and the usual module cache."""
+        member, via = commit.consumer, self._site.via
+        member.shell("git merge -q --ff-only", commit.clone)
+        for line in commit.lines:
+            subject = f"`{line}` ({commit.author.name}'s commit in {commit.clone.name})"
+            attempt = partial(_attempt_in_clone, member, commit.clone, line)
+            self._measure(FETCHED[via[member]], f"author on the {via[commit.author]} route", member, subject, attempt)
+
     def save_claims(self) -> None:
         """Note what `projects` and `status` report, and save every machine's disk as it is at that moment.
 
@@ -95,13 +111,9 @@ class Outage:
 
     def repeat_on_members(self, attempts: Sequence[tuple[Workstation, Run]]) -> None:
         for member, run in attempts:
-            start, cpu = time.monotonic(), self._cpu()
-            failure = self._attempt(member, run.command)
-            seconds = time.monotonic() - start
-            waited = max(seconds - (self._cpu() - cpu), 0)
-            self.results.append(
-                Result(ON_MEMBER, run.command.kind, member.name, _describe(run), failure, seconds, waited)
-            )
+            check = self._check_of(member, run.command)
+            attempt = partial(self._attempt_without_cache, member, run.command)
+            self._measure(check, run.command.kind, member, _describe(run), attempt)
 
     def repeat_in_ci(self, runs: Sequence[Run]) -> None:
         """Run the commands in new jobs, each of which starts with an empty data directory."""
@@ -126,6 +138,9 @@ class Outage:
             member.host.kill_processes()
             member.directory.rename(member.directory.with_name(f"{member.name}-during-outage"))
             _saved_disk(member).rename(member.directory)
+            cache = member.directory / _MODULE_CACHE
+            if self._site.via[member] is Via.GIT and cache.exists():
+                shutil.copytree(cache, member.directory / _REPORTED_CACHE)
             member.p2pmods("start")
 
     def check_claims(self) -> None:
@@ -133,12 +148,13 @@ class Outage:
         for member, builds in self._day.builds.items():
             for directory, line in builds.items():
                 if line == self._day.build_line and member.succeeds("check", directory=directory):
-                    failure = self._build_alone(member, Command("project", line, self._day.snapshot(directory)))
+                    command = Command("project", line, self._day.snapshot(directory))
+                    failure = self._build_ready(member, command, _MODULE_CACHE)
                     self.results.append(Result(READY, "check", member.name, directory.name, failure))
         for claim in self._claims:
             name, subject = claim.member.name, f"{claim.directory.name}$ {claim.command.line}"
             if claim.is_ready:
-                failure = self._build_alone(claim.member, claim.command)
+                failure = self._build_ready(claim.member, claim.command, _REPORTED_CACHE)
                 self.results.append(Result(READY, "projects", name, subject, failure))
             if claim.copies:
                 failures = {member.name: self._build_alone(member, claim.command) for member in self._site.members}
@@ -158,28 +174,67 @@ class Outage:
                     self.results.append(Result(MIXED, kind, member.name, subject, self._build_alone(member, command)))
 
     def check_privacy(self) -> None:
-        self.results.append(Result(PRIVACY, "requests", "the upstream", "its log", " ".join(self._site.leaks())))
+        leaks = list(self._site.leaks())
+        if self._site.via[self._site.twinned] is Via.NODE:  # The twin's rules have counted these as exceptions.
+            leaks = [request for request in leaks if not is_for_other_proxy(request)]
+        self.results.append(Result(PRIVACY, "requests", "the upstream", "its log", " ".join(leaks)))
+
+    def _build_ready(self, member: Workstation, command: Command, cache: str) -> str:
+        """Build with plain `go`, which on the git route needs a module cache in the member's home directory."""
+        if self._site.via[member] is Via.GIT:
+            return _attempt(member, command, member.directory / cache)
+        return self._build_alone(member, command)
 
     def _build_alone(self, member: Workstation, command: Command) -> str:
         if (member, command) not in self._alone:
-            self._alone[member, command] = self._attempt(member, command)
+            self._alone[member, command] = self._attempt_without_cache(member, command)
         return self._alone[member, command]
 
-    def _attempt(self, member: Workstation, command: Command) -> str:
-        line, directory = _prepare(member, command)
-        member.shell(line, directory)
-        return _failure(directory)
+    def _check_of(self, member: Workstation, command: Command) -> str:
+        if self._site.via[member] is Via.NODE:
+            return ON_MEMBER
+        return WITH_RUN if _needs_private_modules(command) else PUBLIC_ON_GIT
+
+    def _attempt_without_cache(self, member: Workstation, command: Command) -> str:
+        if self._check_of(member, command) == WITH_RUN:
+            command = replace(command, line=under_run(command.line))
+        return _attempt(member, command)
+
+    def _measure(self, check: str, kind: str, member: Workstation, subject: str, attempt: Callable[[], str]) -> None:
+        start, cpu = time.monotonic(), self._cpu()
+        failure = attempt()
+        seconds = time.monotonic() - start
+        waited = max(seconds - (self._cpu() - cpu), 0)
+        self.results.append(Result(check, kind, member.name, subject, failure, seconds, waited))
 
     def _cpu(self) -> float:
         commands = resource.getrusage(resource.RUSAGE_CHILDREN)
         return commands.ru_utime + commands.ru_stime + self._site.node_cpu()
 
 
-def _prepare(machine: Workstation, command: Command) -> tuple[str, Path]:
+def _needs_private_modules(command: Command) -> bool:
+    files = [file for file in command.source.rglob("*") if file.suffix in (".go", ".sum")]
+    return mentions_private(command.line) or any(mentions_private(file.read_text()) for file in files)
+
+
+def _attempt_in_clone(member: Workstation, clone: Path, line: str) -> str:
+    """Return the error of a command that must succeed and change no file, or an empty string."""
+    done = member.shell(f"timeout {COMMAND_TIMEOUT} {line} && git diff --exit-code", clone, check=False)
+    return f"exit status {done.returncode}\n{done.stdout.strip()[-600:]}" if done.returncode else ""
+
+
+def _attempt(member: Workstation, command: Command, cache: Path | None = None) -> str:
+    line, directory = _prepare(member, command, cache)
+    member.shell(line, directory)
+    return _failure(directory)
+
+
+def _prepare(machine: Workstation, command: Command, cache: Path | None = None) -> tuple[str, Path]:
     """Return a shell line that runs `command`, and the directory in which it leaves its output and exit status."""
     directory = Path(tempfile.mkdtemp(prefix="attempt-", dir=machine.directory))
     shutil.copytree(command.source, directory / "source")
-    run = f"GOMODCACHE={directory}/modules timeout {COMMAND_TIMEOUT} sh -c {shlex.quote(command.line + '; exit')}"
+    cache = cache or directory / "modules"
+    run = f"GOMODCACHE={cache} timeout {COMMAND_TIMEOUT} sh -c {shlex.quote(command.line + '; exit')}"
     return f"cd {directory}/source; {run} >/dev/null 2>../errors; echo $? >../status", directory
 
 

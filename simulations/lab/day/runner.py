@@ -20,13 +20,24 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT
-from simulations.lab.day.company import Conventions
+from simulations.lab.day.company import Conventions, Via
+from simulations.lab.day.fetched_commits import choose_authors, share_commit
 from simulations.lab.day.mishaps import Mishap, Mishaps, random_mishaps
-from simulations.lab.day.outage import IN_CI, MIXED, ON_MEMBER, PRIVACY, Outage, Result
-from simulations.lab.day.site import MEMBERS, Place, Programs, copy_checkout, copy_go, open_site
+from simulations.lab.day.outage import IN_CI, MEMBER_CHECKS, MIXED, Outage
+from simulations.lab.day.results import PRIVACY, Result
+from simulations.lab.day.site import MEMBERS, TWINNED, Place, Programs, copy_checkout, copy_go, open_site
 from simulations.lab.day.trouble import OUTAGES, Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork, random_episodes
-from simulations.lab.day.twin_rules import EXCEPTIONS, OWN_CLONE, TRAFFIC, excess_bytes, judge
+from simulations.lab.day.twin import Case
+from simulations.lab.day.twin_rules import (
+    EXCEPTIONS,
+    OWN_CLONE,
+    TRAFFIC,
+    count_cases,
+    excess_bytes,
+    judge,
+    judge_coverage,
+)
 from simulations.lab.day.work import Workday
 
 if TYPE_CHECKING:
@@ -47,19 +58,21 @@ _COMPLETION: Final = "the day runs to its end"
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What all seeds have in common. In a mixed team, every second member runs an older version.
+    """What all seeds have in common. With `has_older`, every second member runs an older version.
 
     Each seed chooses its own `episodes` if they are None, and keeps those with the named `tasks` if there are any.
-    Without `has_outage`, the day ends after the random work.
+    Without `has_outage`, the day ends after the random work. `via` is the route of the twin's member and of one
+    teammate. The others are on the node route.
     """
 
     catalog: Catalog
     programs: Programs
     steps: int
-    is_mixed: bool
+    has_older: bool
     episodes: Sequence[Episode | Mishap] | None = None
     tasks: Sequence[str] = ()
     has_outage: bool = True
+    via: Via = Via.NODE
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,16 +80,16 @@ class Day:
     """The history and the results of one seed."""
 
     seed: int
-    is_mixed: bool
+    has_older: bool
     history: list[str] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
     comparisons: list[Comparison] = field(default_factory=list)
 
     @property
     def failures(self) -> list[Result]:
-        """The failed checks. A mixed team has only the promises that its older version made."""
+        """The failed checks. A team with an older version has only the promises that this version made."""
         failed = [result for result in self.results if result.failure]
-        return [result for result in failed if not self.is_mixed or result.check in (MIXED, PRIVACY, _COMPLETION)]
+        return [result for result in failed if not self.has_older or result.check in (MIXED, PRIVACY, _COMPLETION)]
 
     def describe(self) -> str:
         """Return one line if the day passed, and otherwise its history and its failures too."""
@@ -97,7 +110,7 @@ def make_plan(
     second = first if older is None else copy_checkout(older, directory / "old", catalog.sumdb_key)
     checkouts = {name: second if number % 2 else first for number, name in enumerate(MEMBERS)}
     programs = Programs(copy_go(go, directory / "go", catalog.sumdb_key), checkouts)
-    return Plan(catalog, programs, steps, is_mixed=older is not None, episodes=None if older is None else ())
+    return Plan(catalog, programs, steps, has_older=older is not None, episodes=None if older is None else ())
 
 
 def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterator[Day]:
@@ -108,17 +121,28 @@ def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterato
 
 def run_day(plan: Plan, base: Path, seed: int) -> Day:
     rng = random.Random(seed)
-    with open_site(base / f"seed{seed}", plan.catalog, plan.programs, Conventions.of(seed)) as site:
-        day = Workday(site, plan.catalog, rng, has_vpn=not plan.is_mixed)
+    on_git_route = _on_git_route(plan, seed)
+    with open_site(base / f"seed{seed}", plan.catalog, plan.programs, Conventions.of(seed), on_git_route) as site:
+        day = Workday(site, plan.catalog, rng, has_vpn=not plan.has_older)
         outage = Outage(site, day)
         try:
             outage.results.append(_work(plan, site, day, random.Random(f"trouble {seed}")))
+            if plan.episodes is None and not plan.tasks:
+                outage.results += judge_coverage(day.comparisons)
             if plan.has_outage:
                 _run_outage(plan, site, day, outage, rng)
             outage.check_privacy()
         except BenchFailed as error:
             outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
-    return Day(seed, plan.is_mixed, day.history, [*judge(day.comparisons), *outage.results], day.comparisons)
+    return Day(seed, plan.has_older, day.history, [*judge(day.comparisons), *outage.results], day.comparisons)
+
+
+def _on_git_route(plan: Plan, seed: int) -> list[str]:
+    if plan.via is Via.NODE:
+        return []
+    checkouts = plan.programs.checkouts
+    teammates = [name for name in checkouts if name != TWINNED and checkouts[name] == checkouts[TWINNED]]
+    return [TWINNED, teammates[seed % len(teammates)]]
 
 
 def task_names() -> list[str]:
@@ -160,18 +184,22 @@ def _work(plan: Plan, site: Site, day: Workday, rng: random.Random) -> Result:
 
 
 def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
+    authors = choose_authors(site, rng)
+    commits = [commit for author in authors for commit in share_commit(site, day, author, rng)]
     day.note("everyone", f"is online for {COPY_TIME:.0f} s")
     time.sleep(COPY_TIME)
     copied = len(day.runs)
-    day.work_late(0 if plan.is_mixed else _LATE_STEPS)
+    day.work_late(0 if plan.has_older else _LATE_STEPS)
 
     for server in Server:
         trouble = Trouble(rng.choice(OUTAGES), server=server)
         day.note("outage", str(trouble))
         site.servers.start(trouble)
-    laptops = [member for member in site.members if member is not site.desktop]
-    for member in rng.sample(laptops, rng.choice([0, 1, 1, 1, 2])):
+    for member in rng.sample(authors, rng.choice([0, 1, 1, 1, 2])):  # Each route keeps a member who is no author.
         day.go_to(member, Place.OFFLINE)
+    for commit in commits:
+        if commit.consumer in site.online():
+            outage.build_fetched(commit)
     for member in rng.sample(site.online(), rng.randint(0, len(site.online()))):
         day.clean(member)
     outage.save_claims()
@@ -180,11 +208,12 @@ def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: rando
     runs = list({(run.command.line, run.command.source): run for run in reversed(due)}.values())
     attempts = [(member, run) for member in site.online() for run in runs]
     outage.repeat_on_members(rng.sample(attempts, len(attempts)))
+    outage.check_advice()
     outage.repeat_in_ci(rng.sample(runs, len(runs)))
 
     outage.isolate_saved_disks()
     outage.check_claims()
-    if plan.is_mixed:
+    if plan.has_older:
         outage.check_copies_between_versions()
 
 
@@ -220,7 +249,7 @@ def twin_table(days: Sequence[Day]) -> list[tuple[str, ...]]:
 
 def _outage_counts(days: Sequence[Day]) -> str:
     """Count the distinct commands of each day, and their runs. A command worked if it did so on every machine."""
-    runs = [(day.seed, result) for day in days for result in day.results if result.check in (ON_MEMBER, IN_CI)]
+    runs = [(day.seed, result) for day in days for result in day.results if result.check in (*MEMBER_CHECKS, IN_CI)]
     if not runs:
         return "no final outage"
     commands = {(seed, result.subject) for seed, result in runs}
@@ -231,20 +260,29 @@ def _outage_counts(days: Sequence[Day]) -> str:
     )
 
 
+def _runs_by_route(days: Sequence[Day]) -> Iterator[str]:
+    for check in (*MEMBER_CHECKS, IN_CI):
+        if results := [result for day in days for result in day.results if result.check == check]:
+            yield f"    {check}: {sum(not result.failure for result in results)} of {len(results)} runs"
+
+
 def summary(days: Sequence[Day]) -> str:
+    cases = count_cases([comparison for day in days for comparison in day.comparisons])
     exceptions = Counter(result.exception for day in days for result in day.results)
     first: dict[tuple[int, str], float] = {}
     later = []
     for day in days:
-        for result in (result for result in day.results if result.check == ON_MEMBER):
+        for result in (result for result in day.results if result.check in MEMBER_CHECKS):
             if (day.seed, result.machine) in first:
                 later.append(result.waited)
             else:
                 first[day.seed, result.machine] = result.waited
     lines = [
         f"{sum(not day.failures for day in days)} of {len(days)} seeds passed",
+        *(f"commands with {case}: {cases[case]}" for case in Case),
         *(f"exceptions because {reason}: {exceptions[reason]}" for reason in EXCEPTIONS),
         _outage_counts(days),
+        *_runs_by_route(days),
     ]
     if not first:
         return "\n".join(lines)

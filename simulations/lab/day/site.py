@@ -23,6 +23,7 @@ from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
 from p2pmods.version import STAMP_FILE, find_version
 from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage
+from simulations.lab.day.company import OTHER_PROXY, Via
 from simulations.lab.day.laptop import StockLaptop
 from simulations.lab.day.logins import Logins
 from simulations.lab.day.toolchain import PROXY_NAME, STOCK_GO_ENV
@@ -35,7 +36,7 @@ from simulations.lab.netns import in_namespace, open_lab
 from simulations.lab.ssh_host import running_ssh_host
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from simulations.lab.day.catalog import Catalog
     from simulations.lab.day.company import Conventions
@@ -108,7 +109,8 @@ def _replace_key(file: Path, key: str) -> None:
 class Site:
     """The team's members, a CI runner, and a contributor and a twin who do not use p2pmods.
 
-    `repositories` is the Git host's directory, and `modules` the proxy's. `places` says where each member is.
+    `repositories` is the Git host's directory, and `modules` the proxy's. `places` says where each member is,
+    and `via` which route it takes to private modules.
     """
 
     def __init__(
@@ -120,6 +122,7 @@ class Site:
         servers: Servers,
         logins: Logins,
         conventions: Conventions,
+        on_git_route: Collection[str],
     ) -> None:
         self.base = base
         self.repositories = base / "repositories"
@@ -135,6 +138,7 @@ class Site:
         self.logins = logins
         self.conventions = conventions
         self.places = dict.fromkeys(self.members, Place.OFFICE)
+        self.via = {member: Via.GIT if member.name in on_git_route else Via.NODE for member in self.members}
         self._lab = lab
         self._tunnels = {member: ExitStack() for member in self.members}
         self._metered = {
@@ -198,7 +202,9 @@ class Site:
 
 
 @contextmanager
-def open_site(base: Path, catalog: Catalog, programs: Programs, conventions: Conventions) -> Iterator[Site]:
+def open_site(
+    base: Path, catalog: Catalog, programs: Programs, conventions: Conventions, on_git_route: Collection[str]
+) -> Iterator[Site]:
     """Start the servers and create the machines. Every process on the machines is killed afterward."""
     if look_path("nft", os.environ) is None:
         raise BenchFailed("cannot find the `nft` command")
@@ -217,6 +223,7 @@ def open_site(base: Path, catalog: Catalog, programs: Programs, conventions: Con
         ExitStack() as stack,
     ):
         shutil.copytree(catalog.modules.resolve(), base / "modules", copy_function=os.symlink)
+        (base / "modules" / OTHER_PROXY).symlink_to(".")
         lab.router.run("nft", _HOME_FIREWALL)
         # A bridge otherwise takes the address of one of its ports, and changes it when that laptop leaves.
         lab.router.run("ip", "link", "set", "room", "address", "02:00:00:00:00:01")
@@ -235,9 +242,8 @@ def open_site(base: Path, catalog: Catalog, programs: Programs, conventions: Con
             logins.add(machine, has_netrc=conventions.has_netrc)
             machine.shell(f"go telemetry off && go env -w 'GOPRIVATE={conventions.patterns}'", machine.directory)
             machines[name] = machine
-        site = Site(
-            lab, base, machines, upstream, Servers(lab.upstream, repositories, name_servers), logins, conventions
-        )
+        servers = Servers(lab.upstream, repositories, name_servers)
+        site = Site(lab, base, machines, upstream, servers, logins, conventions, on_git_route)
         try:
             yield site
         finally:

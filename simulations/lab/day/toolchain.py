@@ -18,8 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 PROXY_NAME: Final = "proxy.lab.example"
+PROXY_URL: Final = f"http://{PROXY_NAME}:{PORT}"
 # The defaults of an official release, with the lab's proxy. An installed go.env may have others.
-STOCK_GO_ENV: Final = f"GOPROXY=http://{PROXY_NAME}:{PORT},direct\nGOSUMDB={PUBLIC_NAME}\nGOTOOLCHAIN=auto\n"
+STOCK_GO_ENV: Final = f"GOPROXY={PROXY_URL},direct\nGOSUMDB={PUBLIC_NAME}\nGOTOOLCHAIN=auto\n"
 _NEWER_RELEASE: Final = "go1.99"
 # The installed compiler would refuse the arguments that name the newer release.
 _COMPILER: Final = """\

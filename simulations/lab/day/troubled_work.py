@@ -9,7 +9,7 @@ import itertools
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.catalog import go_mod, go_source, list_versions
+from simulations.lab.day.catalog import list_versions
 from simulations.lab.day.company import (
     GITHUB_HTTPS,
     GITHUB_SSH,
@@ -20,7 +20,7 @@ from simulations.lab.day.company import (
 )
 from simulations.lab.day.monorepo import Monorepo
 from simulations.lab.day.trouble import NO_TROUBLE, OUTAGES, Kind, Server, Trouble
-from simulations.lab.day.twin import Job
+from simulations.lab.day.twin import Case, Job
 
 if TYPE_CHECKING:
     import random
@@ -109,7 +109,7 @@ class TroubledWork:
         return [self._get_new_commit(dependency, self._day.name("fix"))]
 
     def get_branch_with_slash(self, dependency: Dependency) -> list[Job]:
-        return [self._get_new_commit(dependency, self._day.name("feature/login"))]
+        return [replace(self._get_new_commit(dependency, self._day.name("feature/login")), case=Case.SLASH)]
 
     def get_main_after_pull(self, dependency: Dependency) -> list[Job]:
         """Follow `main` after someone else has moved go.mod past the commit that the member last resolved."""
@@ -146,10 +146,7 @@ class TroubledWork:
         modules = {"fork": dependency.module, "draft": f"{owner}/draft"}
         project = self._day.project("replace", *modules.values(), dependency.repository.untagged[0])
         for name, module in modules.items():
-            (project / name).mkdir()
-            (project / name / "go.mod").write_text(go_mod(module))
-            (project / name / "lib.go").write_text(go_source("lib"))
-            self._member.shell(f"go mod edit -replace {module}=./{name}", project)
+            self._day.replace_locally(project, module, name)
         self._day.compare([Job(project, "go mod tidy")])
         self._release(dependency)
         return [Job(project, self._rng.choice(["go get -u ./...", "go list -m -u all"]))]

@@ -9,10 +9,13 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.trouble import NO_TROUBLE, Kind
+from simulations.lab.day.company import Via
+from simulations.lab.day.laptop import under_run
+from simulations.lab.day.trouble import Kind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -29,6 +32,27 @@ _REACTION_TIME: Final = 2  # Seconds for which a user watches a stalled download
 _POLL_INTERVAL: Final = 0.3
 _GROUP_FILE: Final = "tmp/foreground"  # In the home directory. It has the process group of the latest command.
 _MODULE_FILES: Final = (".mod", ".sum", ".work")
+
+
+class Case(StrEnum):
+    """A kind of command whose result depends on the route to private modules. A full day has each of them."""
+
+    SLASH = "a branch name with a slash"
+    REPLACED = "`@latest` of a replaced module"
+    TAGGED_TOGETHER = "modules that are tagged together"
+    PATCH = "`-u=patch`"
+    STOPPED_NODE = "a stopped node"
+    OTHER_PROXY = "an overridden GOPROXY"
+
+
+class Detour(StrEnum):
+    """A prefix with which a member takes the other route for one command."""
+
+    TO_NODE = "p2pmods run --"
+    TO_GIT = "GONOPROXY=$(go env GOPRIVATE)"
+
+    def apply(self, line: str) -> str:
+        return under_run(line) if self is Detour.TO_NODE else f"{self} {line}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +79,7 @@ class Job:
     prelude: str = ""
     promise: Promise = field(default_factory=Promise)
     timeout: int = _COMMAND_TIMEOUT
+    case: Case | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +102,7 @@ class Pair:
     member: Outcome
     twin: Outcome
     promise: Promise = field(default_factory=Promise)
+    case: Case | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +110,7 @@ class Comparison:
     """The commands that ran at one time, at line `step` of the history.
 
     The bytes are those that the Git host sent meanwhile, and `leaks` are the upstream's requests for private paths.
-    The rejections are the times that the Git host refused a token or a key.
+    The rejections are the times that the Git host refused a token or a key. `via` is the member's usual route.
     """
 
     step: int
@@ -95,34 +121,60 @@ class Comparison:
     leaks: Sequence[str]
     member_rejections: int = 0
     twin_rejections: int = 0
+    via: Via = Via.NODE
+    detour: Detour | None = None
+
+    @property
+    def asks_node(self) -> bool:
+        """Whether the member's `go` requested private modules from the node."""
+        return self.detour is Detour.TO_NODE if self.detour else self.via is Via.NODE
 
 
-def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble = NO_TROUBLE) -> Comparison:
-    """Start all jobs at once on both machines. The twin gets a new copy of each directory."""
+def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour: Detour | None) -> Comparison:
+    """Start all jobs at once on both machines. The twin gets a new copy of each directory, and takes no detour."""
     member, twin = site.twinned, site.twin
     copies = [twin.directory / job.directory.relative_to(member.directory) for job in jobs]
     for job, copy in zip(jobs, copies, strict=True):
         shutil.rmtree(copy, ignore_errors=True)
         shutil.copytree(job.directory, copy)
     files = [_module_files(copy) for copy in copies]
+    member_jobs = [replace(job, line=detour.apply(job.line)) for job in jobs] if detour else jobs
     earlier_rejections = site.rejected_logins()
     earlier_bytes = site.servers.git_bytes()
     earlier_leaks = site.leaks()
     with site.servers.having(trouble), ThreadPoolExecutor(2 * len(jobs)) as pool:
-        on_member = [pool.submit(_run, member, job.directory, job, trouble) for job in jobs]
+        on_member = [pool.submit(_run, member, job.directory, job, trouble) for job in member_jobs]
         on_twin = [pool.submit(_run, twin, copy, job, trouble) for job, copy in zip(jobs, copies, strict=True)]
         if trouble.kind is Kind.STALL:
             _interrupt_when_stalled(site, {member: on_member[0], twin: on_twin[0]})
     rejected = site.rejected_logins() - earlier_rejections
     sent = {name: count - earlier_bytes[name] for name, count in site.servers.git_bytes().items()}
     pairs = [
-        Pair(job.line, job.targets, before, first.result(), second.result(), job.promise)
+        Pair(job.line, job.targets, before, first.result(), second.result(), job.promise, job.case)
         for job, before, first, second in zip(jobs, files, on_member, on_twin, strict=True)
     ]
     leaks = list(site.leaks() - earlier_leaks)
     return Comparison(
-        step, trouble, pairs, sent[member.name], sent[twin.name], leaks, rejected[member.name], rejected[twin.name]
+        step,
+        trouble,
+        pairs,
+        sent[member.name],
+        sent[twin.name],
+        leaks,
+        rejected[member.name],
+        rejected[twin.name],
+        site.via[member],
+        detour,
     )
+
+
+def restore_module_files(directory: Path, files: Mapping[str, str]) -> None:
+    """Undo a command's changes to go.mod, go.sum and their like."""
+    current = _module_files(directory)
+    for name in current.keys() - files.keys():
+        (directory / name).unlink()
+    for name, text in files.items() - current.items():
+        (directory / name).write_text(text)
 
 
 def _interrupt_when_stalled(site: Site, commands: Mapping[Workstation, Future[Outcome]]) -> None:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import difflib
 import itertools
 import re
+from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.company import LARGE_REPOSITORIES, OWNERS
+from simulations.lab.day.company import LARGE_REPOSITORIES, OWNERS, Via, is_for_other_proxy, mentions_private
 from simulations.lab.day.monorepo import HISTORY_MB
-from simulations.lab.day.outage import PRIVACY, Result
+from simulations.lab.day.results import PRIVACY, Result
 from simulations.lab.day.site import TWINNED
 from simulations.lab.day.trouble import Kind, Server
+from simulations.lab.day.twin import Case, Detour
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
     from simulations.lab.day.twin import Comparison, Outcome, Pair
 
 SAME: Final = "same result as the twin"
+WORKAROUND: Final = "same result with GONOPROXY"
+OCCURS: Final = "every case occurs"
 NO_DOWNGRADE: Final = "no downgrade if the twin fails"
 SAME_CAUSE: Final = "same cause if a host says no"
 SKIPPED_UPGRADE: Final = "`-u` reports a rejected login"
@@ -29,12 +33,24 @@ REJECTIONS: Final = "rejected logins"
 RETRY: Final = "a retry does not wait"
 TRAFFIC: Final = "bytes from the Git host"
 SILENCE_TIMEOUT: Final = 10.0  # Seconds of silence after which a member may use an old answer.
-SILENT_HOST: Final = f"a host was silent for {SILENCE_TIMEOUT:.0f} s"
+SILENT: Final = {server: f"{server} was silent for {SILENCE_TIMEOUT:.0f} s" for server in Server}
 SLASH: Final = "`go` sends no branch name with a slash to a proxy"
 REPLACED: Final = "`go` requests no versions of a replaced module from a proxy"
+NESTED: Final = "`go` looks for a nested module only in the cached module around it"
+PATCH: Final = "`go` sends no query for `-u=patch` to a proxy"
+STOPPED: Final = "the only proxy is a stopped node"
+LEAKED: Final = "`go` sends private paths to an overridden GOPROXY"
 DEFERRED_CLONE: Final = "the member made a clone later than the twin"
 OWN_CLONE: Final = "the node has its own clone of a repository"
-EXCEPTIONS: Final = (SILENT_HOST, SLASH, REPLACED, DEFERRED_CLONE, OWN_CLONE)
+_FIXED_BY_GONOPROXY: Final = (SLASH, REPLACED, NESTED, PATCH, STOPPED, LEAKED)
+EXCEPTIONS: Final = (*SILENT.values(), *_FIXED_BY_GONOPROXY, DEFERRED_CLONE, OWN_CLONE)
+# The error with which a case may fail on the node route, and the exception for it.
+_KNOWN_ERRORS: Final = {
+    Case.TAGGED_TOGETHER: (re.compile(r"module (\S+)@\S+ found, but does not contain package \1/"), NESTED),
+    Case.PATCH: (re.compile(r"can't query version \"patch\""), PATCH),
+    Case.STOPPED_NODE: (re.compile(r"127\.0\.0\.1:[0-9]+: connect: connection refused"), STOPPED),
+}
+_PLACEHOLDER: Final = "v0.0.0-00010101000000-000000000000"  # `go` gives it to a replaced module without versions.
 _HISTORY_BYTES: Final = HISTORY_MB * 1_000_000
 _MAX_BYTES_FACTOR: Final = 1.2
 _MAX_EXTRA_BYTES: Final = 100_000
@@ -62,29 +78,71 @@ def judge(comparisons: Sequence[Comparison]) -> Iterator[Result]:
         if comparison.trouble.kind is not Kind.STALL:  # Only the retry has a result.
             yield from _judge_outcomes(comparison)
         yield from _judge_rejections(comparison)
-        yield Result(PRIVACY, "commands", TWINNED, _subject(comparison), " ".join(comparison.leaks))
+        yield _judge_privacy(comparison)
     yield from _judge_retries(comparisons)
     yield from _judge_traffic(comparisons)
 
 
+def judge_coverage(comparisons: Sequence[Comparison]) -> Iterator[Result]:
+    """Check that a full day has had each case."""
+    counts = count_cases(comparisons)
+    for case in Case:
+        yield Result(OCCURS, case, TWINNED, case, "" if counts[case] else "no such command succeeded on the twin")
+
+
+def count_cases(comparisons: Sequence[Comparison]) -> Counter[Case]:
+    """Count the commands of each case that the member ran on its usual route, and that succeeded on the twin."""
+    pairs = [pair for comparison in comparisons if not comparison.detour for pair in comparison.pairs]
+    return Counter(pair.case for pair in pairs if pair.case and pair.twin.status == 0)
+
+
+def needed_detour(comparison: Comparison, pair: Pair) -> Detour | None:
+    """Return the detour with which the member must repeat one of these commands, if any."""
+    if comparison.via is Via.GIT:
+        return Detour.TO_NODE if pair.promise.copies else None
+    exceptions = {result.exception for result in judge([replace(comparison, pairs=[pair])])}
+    if STOPPED in exceptions and not mentions_private(pair.line):  # GONOPROXY does nothing for a public module.
+        return None
+    return Detour.TO_GIT if exceptions.intersection(_FIXED_BY_GONOPROXY) else None
+
+
+def _has_private_exceptions(comparison: Comparison) -> bool:
+    return comparison.via is Via.NODE and not comparison.detour
+
+
+def _judge_privacy(comparison: Comparison) -> Result:
+    leaks, subject = comparison.leaks, _subject(comparison)
+    if leaks and _has_private_exceptions(comparison) and all(map(is_for_other_proxy, leaks)):
+        return Result(PRIVACY, "commands", TWINNED, subject, "", exception=LEAKED)
+    return Result(PRIVACY, "commands", TWINNED, subject, " ".join(leaks))
+
+
 def _judge_outcomes(comparison: Comparison) -> Iterator[Result]:
     trouble = comparison.trouble
+    same = WORKAROUND if comparison.detour is Detour.TO_GIT else SAME
     for pair in comparison.pairs:
         subject = _subject(replace(comparison, pairs=[pair]))
-        if pair.twin.status == 0 and pair.promise.newest and comparison.twin_rejections:
+        newest = pair.promise.newest if comparison.asks_node else ""
+        if pair.twin.status == 0 and newest and comparison.twin_rejections:
             yield Result(SKIPPED_UPGRADE, trouble.kind, TWINNED, subject, _hidden_rejection(pair))
         elif pair.twin.status == 0:
             failure = _difference(pair)
-            exception = _exception(pair, trouble) if failure else ""
-            yield Result(SAME, trouble.kind, TWINNED, subject, "" if exception else failure, exception=exception)
-        elif pair.promise.copies:
+            exception = _permitted(comparison, _exception(pair, trouble)) if failure else ""
+            kind = pair.case or trouble.kind
+            yield Result(same, kind, TWINNED, subject, "" if exception else failure, exception=exception)
+        elif pair.promise.copies and (comparison.asks_node or pair.member.status == 0):
             yield Result(COPY, trouble.kind, TWINNED, subject, _missing_copy(pair))
         elif trouble.kind in _HEALTHY and (refusal := _refusal(pair.twin)):
-            exception = REPLACED if _is_spared_by_replacement(pair) else ""
-            failure = "" if exception else _hidden_cause(pair, REFUSALS[refusal])
+            exception = _permitted(comparison, REPLACED) if _is_spared_by_replacement(pair) else ""
+            failure = "" if exception else _hidden_cause(pair, REFUSALS[refusal], newest)
             yield Result(SAME_CAUSE, refusal, TWINNED, subject, failure, exception=exception)
         elif pair.member.status == 0:
             yield Result(NO_DOWNGRADE, trouble.kind, TWINNED, subject, "\n".join(_downgrades(pair)))
+
+
+def _permitted(comparison: Comparison, exception: str) -> str:
+    """Return the exception, or "" if it concerns private modules and the member's route has none for those."""
+    return exception if _has_private_exceptions(comparison) or exception == SILENT[Server.PROXY] else ""
 
 
 def _refusal(outcome: Outcome) -> str:
@@ -99,9 +157,9 @@ def _missing_copy(pair: Pair) -> str:
     return "\n".join(f"{module} is at {selected.get(module)}, not {version}" for module, version in wrong.items())
 
 
-def _hidden_cause(pair: Pair, words: re.Pattern[str]) -> str:
-    """Return a failure unless the member failed as the twin did, with the same `words`."""
-    expected = [*words.findall(pair.twin.output), pair.promise.newest]
+def _hidden_cause(pair: Pair, words: re.Pattern[str], newest: str) -> str:
+    """Return a failure unless the member failed as the twin did, with the same `words`, and named `newest`."""
+    expected = [*words.findall(pair.twin.output), newest]
     if pair.member.status != pair.twin.status:
         problem = f"the member's exit status is {pair.member.status}"
     elif _OUTAGE_REPORT.search(pair.member.output):
@@ -142,7 +200,8 @@ def _judge_retries(comparisons: Sequence[Comparison]) -> Iterator[Result]:
 def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
     """If only the twin has downloaded a repository's history, the member may do so once before the next clean.
 
-    The member may also download each history once more in the day, because `go` and the node do not share clones.
+    On the node route, `go` and the node do not share clones. The member may therefore download each history once more
+    in the day, and for a detour to Git.
     """
     spare_clones = set(LARGE_REPOSITORIES.values())
     saved: dict[str, int] = {}
@@ -157,8 +216,9 @@ def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
             credit = saved.pop(repository, 0)
             if failure and not excess_bytes(member, twin + credit, len(pairs)):
                 failure, exception = "", DEFERRED_CLONE
-            elif failure and repository in spare_clones:
-                spare_clones.remove(repository)
+            elif failure and comparison.via is Via.NODE and (comparison.detour or repository in spare_clones):
+                if not comparison.detour:
+                    spare_clones.remove(repository)
                 failure = excess_bytes(member, twin + credit, len(pairs), clones=1)
                 exception = "" if failure else OWN_CLONE
         elif twin >= _HISTORY_BYTES:
@@ -172,7 +232,8 @@ def _large_repository(pair: Pair) -> str:
 
 
 def _subject(comparison: Comparison) -> str:
-    lines = " and ".join(f"`{pair.line}`" for pair in comparison.pairs)
+    prefix = f"{comparison.detour} " if comparison.detour else ""
+    lines = " and ".join(f"`{prefix}{pair.line}`" for pair in comparison.pairs)
     return f"{lines} (line {comparison.step}, {comparison.trouble})"
 
 
@@ -212,13 +273,15 @@ def _result_lines(pair: Pair, outcome: Outcome) -> list[str]:
 def _exception(pair: Pair, trouble: Trouble) -> str:
     """Return the exception that permits a difference, or "".
 
-    Silence and a replacement permit an old answer about the modules that they affect, but no downgrade. A failure
-    is permitted only if `go` ends the command without a request to any proxy.
+    Silence and a replacement permit an old answer about the modules that they affect. Only `@latest` of a replaced
+    module may downgrade. A failure is permitted only if `go` ends the command without an answer from the node.
     """
     if pair.member.status and _is_hidden_by_replacement(pair):
         return REPLACED
     if pair.member.status:
-        return SLASH if _is_refused_for_slash(pair) else ""
+        return SLASH if _is_refused_for_slash(pair) else _known_error(pair)
+    if pair.case is Case.REPLACED and _PLACEHOLDER in pair.member.files["go.mod"]:
+        return REPLACED
     if not _OPEN_QUERY.search(pair.line) or any(_downgrades(pair)):
         return ""
     changed = {match[1] for line in _changed_lines(pair) if (match := re.search(r"(\S+) v[0-9]", line))}
@@ -227,7 +290,14 @@ def _exception(pair: Pair, trouble: Trouble) -> str:
         return REPLACED
     servers = {Server.GIT if module.startswith(OWNERS) else Server.PROXY for module in unexplained}
     has_waited = trouble.kind is Kind.GAP and min(trouble.seconds, pair.member.seconds) >= SILENCE_TIMEOUT
-    return SILENT_HOST if has_waited and servers == {trouble.server} else ""
+    return SILENT[trouble.server] if has_waited and servers == {trouble.server} else ""
+
+
+def _known_error(pair: Pair) -> str:
+    if pair.case not in _KNOWN_ERRORS or pair.member.files != pair.before:
+        return ""
+    error, exception = _KNOWN_ERRORS[pair.case]
+    return exception if error.search(pair.member.output) else ""
 
 
 def _is_hidden_by_replacement(pair: Pair) -> bool:

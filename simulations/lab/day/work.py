@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.lab.day.catalog import GO_LINE, VERSIONS, Package, go_mod, go_source
-from simulations.lab.day.company import ON_GITHUB, OWNERS
+from simulations.lab.day.company import ON_GITHUB, OWNERS, Via
+from simulations.lab.day.laptop import under_run
 from simulations.lab.day.library import host_public_libraries
 from simulations.lab.day.site import Place
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Trouble
-from simulations.lab.day.twin import Comparison, Job, Promise, compare
+from simulations.lab.day.twin import Comparison, Detour, Job, Promise, compare, restore_module_files
+from simulations.lab.day.twin_rules import needed_detour
 from simulations.lab.team_setup import find_invite
 from simulations.lab.workstation import TEAM
 from simulations.virtual.git_repos import GitHost, git
@@ -92,10 +94,22 @@ class Workday:
         self.history.append(f"{len(self.history) + 1:3} {time.monotonic() - self._start:4.0f} s  {who}: {text}")
 
     def compare(self, jobs: Sequence[Job], trouble: Trouble = NO_TROUBLE) -> Comparison:
-        """Run commands at once on the twin and its member, and record the results, even if they are failures."""
-        lines = " & ".join(f"{job.directory.name}$ {job.line}" for job in jobs)
+        """Run commands at once on the twin and its member, and record the results, even if they are failures.
+
+        A command that needs the member's other route is then repeated with that detour. Return the last comparison.
+        """
+        comparison = self._compare(jobs, trouble, None)
+        for job, pair in zip(jobs, comparison.pairs, strict=True):
+            if detour := needed_detour(comparison, pair):
+                restore_module_files(job.directory, pair.before)
+                self._compare([job], trouble if detour is Detour.TO_NODE else NO_TROUBLE, detour)
+        return self.comparisons[-1]
+
+    def _compare(self, jobs: Sequence[Job], trouble: Trouble, detour: Detour | None) -> Comparison:
+        prefix = f"{detour} " if detour else ""
+        lines = " & ".join(f"{job.directory.name}$ {prefix}{job.line}" for job in jobs)
         self.note(self._site.twinned.name, lines if trouble.kind is Kind.NONE else f"{lines} ({trouble})")
-        self.comparisons.append(compare(self._site, len(self.history), jobs, trouble))
+        self.comparisons.append(compare(self._site, len(self.history), jobs, trouble, detour))
         return self.comparisons[-1]
 
     def begin(self) -> None:
@@ -107,15 +121,21 @@ class Workday:
                 files = {"go.mod": go_mod(path), "lib.go": go_source("lib"), "sub/sub.go": go_source("sub")}
                 host.commit(path, {**files, "VERSION": version}, version)
         for name in _REPOSITORIES:
-            self._create_repository(name)
+            self.create_repository(name)
         first, *others = self._site.members
         invite = find_invite(
-            first.p2pmods("team", "create", TEAM, "--private", self._site.conventions.patterns, "--yes")
+            self._set_up(first, "team", "create", TEAM, "--private", self._site.conventions.patterns)
         )
         for member in others:
-            member.p2pmods("join", invite, "--yes")
+            self._set_up(member, "join", invite)
         self.ci_value = first.p2pmods("team", "invite", "--ci", "ci", "--address", self._site.desktop.host.address)
         self.ci_value = self.ci_value.split()[-1]
+
+    def _set_up(self, member: Workstation, *arguments: str) -> str:
+        via = self._site.via[member]
+        self.note(member.name, f"is on the {via} route")
+        flags = ["--private-via", via] if via is Via.GIT else []  # Older versions lack the flag.
+        return member.p2pmods(*arguments, *flags, "--yes")
 
     def work(self, steps: int) -> Iterator[None]:
         """Let random members do random things, and yield after each. No kind repeats until all have come up."""
@@ -157,57 +177,57 @@ class Workday:
         return copy
 
     def add(self, member: Workstation) -> None:
-        clone = self._pull(member)
+        clone = self.pull(member)
         self._add_dependency(member, clone, [*self._catalog.libraries, *self._private * 2])
         self.build(member, clone)
-        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+        self.push(member, clone)
 
     def upgrade(self, member: Workstation) -> None:
-        clone = self._pull(member)
+        clone = self.pull(member)
         package = self._rng.choice(self._imported(clone))
-        self._go(
+        self.go(
             member, clone, "upgrade", f"go get {package.path}@{self._rng.choice(['latest', package.versions[-1]])}"
         )
-        self._go(member, clone, "upgrade", "go mod tidy")
+        self.go(member, clone, "upgrade", "go mod tidy")
         self.build(member, clone)
-        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+        self.push(member, clone)
 
     def branch(self, member: Workstation) -> None:
-        clone = self._pull(member)
-        self._shell(member, clone, f"git switch -q -c {self.name('feature')}")
+        clone = self.pull(member)
+        self.shell(member, clone, f"git switch -q -c {self.name('feature')}")
         self._add_dependency(member, clone, [*self._catalog.libraries, *self._private * 2])
         self.build(member, clone)
-        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD && git switch -q main")
+        self.shell(member, clone, f"{_COMMIT} && git push -q origin HEAD && git switch -q main")
 
     def tag(self, member: Workstation) -> None:
-        clone, version = self._pull(member), self.name("v2.0.")
-        self._shell(member, clone, f"git tag {version} && git push -q origin {version}")
+        clone, version = self.pull(member), self.name("v2.0.")
+        self.shell(member, clone, f"git tag {version} && git push -q origin {version}")
 
     def fetch(self, member: Workstation) -> None:
         """Fetch a commit of the contributor's with a new dependency, and do not build it."""
-        clone, contributor = self._pull(member), self._site.contributor
+        clone, contributor = self.pull(member), self._site.contributor
         work = contributor.directory / "src" / clone.name
         targets = [("origin", "main"), ("origin", self.name("bot")), ("upstream", "main")]
         remote, branch = self._rng.choice(targets if clone.name == _FORK else targets[:-1])
-        self._shell(contributor, work, f"git fetch -q {remote} && git reset -q --hard {remote}/main")
+        self.shell(contributor, work, f"git fetch -q {remote} && git reset -q --hard {remote}/main")
         self._add_dependency(contributor, work, self._catalog.libraries)
-        self._shell(contributor, work, f"{_COMMIT} && git push -q {remote} HEAD:refs/heads/{branch}")
-        self._shell(member, clone, "git fetch -q --all")
+        self.shell(contributor, work, f"{_COMMIT} && git push -q {remote} HEAD:refs/heads/{branch}")
+        self.shell(member, clone, "git fetch -q --all")
 
     def query(self, member: Workstation) -> None:
-        clone = self._pull(member)
-        self._go(member, clone, "query", self._rng.choice(_QUERIES))
-        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+        clone = self.pull(member)
+        self.go(member, clone, "query", self._rng.choice(_QUERIES))
+        self.push(member, clone)
 
     def generate(self, member: Workstation) -> None:
-        clone = self._pull(member)
+        clone = self.pull(member)
         (clone / "generate.go").write_text(f"package app\n\n//go:generate go run -n {self._tool()}\n")
-        self._go(member, clone, "tool", "go generate ./...")
-        self._shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+        self.go(member, clone, "tool", "go generate ./...")
+        self.push(member, clone)
 
     def run_tool(self, member: Workstation) -> None:
         verb = self._rng.choice(["run", "install"])
-        self._go(member, self._directory(member, "empty"), "tool", f"go {verb} -n {self._tool()}")
+        self.go(member, self._directory(member, "empty"), "tool", f"go {verb} -n {self._tool()}")
 
     def try_module(self, member: Workstation) -> None:
         """Use a public and a private package in a new module outside Git."""
@@ -222,21 +242,21 @@ class Workday:
     def use_modfile(self, member: Workstation) -> None:
         directory = self._module(self._directory(member, "tools"))
         shutil.copy(directory / "go.mod", directory / "tools.mod")
-        self._go(member, directory, "tool", f"go get -modfile=tools.mod -tool {self._tool()}")
+        self.go(member, directory, "tool", f"go get -modfile=tools.mod -tool {self._tool()}")
         self.build(member, directory, "go build -n -modfile=tools.mod tool")
 
     def use_workspace(self, member: Workstation) -> None:
         directory = self._directory(member, "workspace")
         for name in ("a", "b"):
             self._add_dependency(member, self._module(directory / name), self._catalog.libraries)
-        self._shell(member, directory, "go work init a b")
+        self.shell(member, directory, "go work init a b")
         self.build(member, directory, self.build_line.replace("./...", "./a/... ./b/..."))
 
     def publish(self, member: Workstation) -> None:
         """Publish a private module that is on no Git host."""
         directory = self._module(self._directory(member, "widget"))
         package = Package(f"{ON_GITHUB}/{directory.name}", VERSIONS[:1])
-        self._shell(member, directory, f"git init -q && {_COMMIT}")
+        self.shell(member, directory, f"git init -q && {_COMMIT}")
         self.note(member.name, f"p2pmods publish {VERSIONS[0]} {directory.name}")
         member.p2pmods("publish", VERSIONS[0], str(directory))
         self._published.append((member, package))
@@ -256,7 +276,7 @@ class Workday:
         if member is self._site.twinned:
             self._succeed_beside_twin(Job(self._directory(member, "empty"), "go clean -modcache"))
         else:
-            self._shell(member, member.directory, "go clean -modcache")
+            self.shell(member, member.directory, "go clean -modcache")
 
     def move(self, _: Workstation) -> None:
         """Move one laptop. One that was offline comes back first."""
@@ -268,6 +288,10 @@ class Workday:
     def go_to(self, member: Workstation, place: Place) -> None:
         self.note(member.name, f"is now {place}")
         self._site.move(member, place)
+        self.expect_reconnect()
+
+    def expect_reconnect(self) -> None:
+        """Give a node that has moved or restarted time to find its team, before any command needs a teammate."""
         self._moved_at = time.monotonic()
 
     def _reconnect(self) -> None:
@@ -275,7 +299,7 @@ class Workday:
             if self._site.places[member] is Place.OFFLINE:
                 self.go_to(member, self._rng.choice(self._online_places))
 
-    def _create_repository(self, name: str) -> None:
+    def create_repository(self, name: str) -> None:
         """Let the contributor create a repository with two modules and a release that needs older dependencies."""
         contributor = self._site.contributor
         remotes = {"origin": name, "upstream": f"{name}-upstream"} if name == _FORK else {"origin": name}
@@ -295,16 +319,19 @@ class Workday:
             git(bare, "config", "http.receivepack", "true")
             contributor.shell(f"git remote add {remote} {_url(repository)} && git push -q --tags {remote} main", work)
 
-    def _pull(self, member: Workstation) -> Path:
-        """Clone or update a random repository, build it, and return its directory."""
-        name = self._rng.choice(_REPOSITORIES)
+    def push(self, member: Workstation, clone: Path) -> None:
+        self.shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
+
+    def pull(self, member: Workstation, name: str = "") -> Path:
+        """Clone or update a repository, by default a random one. Build it, and return its directory."""
+        name = name or self._rng.choice(_REPOSITORIES)
         clone = member.directory / "src" / name
         if clone.exists():
-            self._shell(member, clone, "git pull -q --ff-only")
+            self.shell(member, clone, "git pull -q --ff-only")
         else:
-            self._shell(member, member.directory, f"git clone -q {_url(name)} src/{name}")
+            self.shell(member, member.directory, f"git clone -q {_url(name)} src/{name}")
             if name == _FORK:
-                self._shell(member, clone, f"git remote add -f upstream {_url(f'{name}-upstream')}")
+                self.shell(member, clone, f"git remote add -f upstream {_url(f'{name}-upstream')}")
         self.build(member, clone)
         return clone
 
@@ -329,7 +356,7 @@ class Workday:
 
     def _import(self, machine: Workstation, directory: Path, package: Package, version: str) -> None:
         (directory / f"{self.name('import')}.go").write_text(go_source("app", package.path))
-        self._go(machine, directory, "add", f"go get {package.path}@{version}")
+        self.go(machine, directory, "add", f"go get {package.path}@{version}")
 
     def _tool(self) -> str:
         tool = self._rng.choice(self._catalog.tools)
@@ -343,6 +370,13 @@ class Workday:
     def project(self, prefix: str, *imports: str, go_line: str = GO_LINE) -> Path:
         """Create a module outside Git for the member that has a twin."""
         return self._module(self._directory(self._site.twinned, prefix), *imports, go_line=go_line)
+
+    def replace_locally(self, project: Path, module: str, name: str) -> None:
+        """Replace a dependency of such a module with the new subdirectory `name`."""
+        (project / name).mkdir()
+        (project / name / "go.mod").write_text(go_mod(module))
+        (project / name / "lib.go").write_text(go_source("lib"))
+        self.shell(self._site.twinned, project, f"go mod edit -replace {module}=./{name}")
 
     def change_as(self, author: Workstation, project: Path, line: str) -> None:
         """Let someone else run a command in a copy of such a module, and bring the changes back."""
@@ -364,16 +398,19 @@ class Workday:
 
     def build(self, member: Workstation, directory: Path, line: str = "") -> None:
         self.builds[member][directory] = line or self.build_line
-        self._go(member, directory, "build", line or self.build_line)
+        self.go(member, directory, "build", line or self.build_line)
 
-    def _go(self, machine: Workstation, directory: Path, kind: str, line: str) -> None:
+    def go(self, machine: Workstation, directory: Path, kind: str, line: str) -> None:
+        """Run a `go` command. If a member runs it, it must work during the outage too."""
         if machine in self._site.members:
             self.runs.append(Run(Command(kind, line, self.snapshot(directory)), machine, len(self.history) + 1))
+        copies = {package.path: package.versions[0] for package in _imports_among(self.team_only, directory)}
         if machine is self._site.twinned:
-            copies = {package.path: package.versions[0] for package in _imports_among(self.team_only, directory)}
             self._succeed_beside_twin(Job(directory, line, promise=Promise(copies)))
+        elif copies and self._site.via[machine] is Via.GIT:
+            self.shell(machine, directory, under_run(line))
         else:
-            self._shell(machine, directory, line)
+            self.shell(machine, directory, line)
 
     def _succeed_beside_twin(self, job: Job) -> None:
         outcome = self.compare([job]).pairs[0].member
@@ -383,7 +420,7 @@ class Workday:
     def _record(self, member: Workstation, directory: Path, kind: str, line: str) -> None:
         self.runs.append(Run(Command(kind, line, self.snapshot(directory)), member, len(self.history)))
 
-    def _shell(self, machine: Workstation, directory: Path, line: str) -> None:
+    def shell(self, machine: Workstation, directory: Path, line: str) -> None:
         self.note(machine.name, f"{directory.name}$ {line.replace(_COMMIT, 'git commit')}")
         machine.shell(line, directory)
 

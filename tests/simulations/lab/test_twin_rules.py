@@ -11,7 +11,7 @@ if sys.platform != "linux":
     pytest.skip("the lab needs Linux", allow_module_level=True)
 
 from simulations.lab.day.company import GITHUB_HTTPS, LARGE_REPOSITORIES, ON_GITHUB, SELF_HOSTED, Conventions
-from simulations.lab.day.outage import PRIVACY
+from simulations.lab.day.results import PRIVACY
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Server, Trouble
 from simulations.lab.day.twin import Comparison, Outcome, Pair, Promise
 from simulations.lab.day.twin_rules import (
