@@ -10,19 +10,29 @@ from pathlib import Path
 import pytest
 
 from simulations.lab.day.catalog import synthetic_catalog
-from simulations.lab.day.company import GITHUB_SSH, SELF_HOSTED_HTTPS, SELF_HOSTED_SSH
+from simulations.lab.day.company import GITHUB_SSH, SELF_HOSTED_HTTPS, SELF_HOSTED_SSH, Via
 from simulations.lab.day.mishaps import Mishap, Mishaps
-from simulations.lab.day.outage import COPIES, IN_CI, ON_MEMBER, READY
+from simulations.lab.day.outage import ADVICE, COPIES, FETCHED, IN_CI, MEMBER_CHECKS, READY
 from simulations.lab.day.runner import make_plan, run_day
 from simulations.lab.day.site import DESKTOP, TWINNED
 from simulations.lab.day.trouble import Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork
-from simulations.lab.day.twin_rules import COPY, REFUSALS, REJECTIONS, RETRY, SAME, SAME_CAUSE
+from simulations.lab.day.twin import Case
+from simulations.lab.day.twin_rules import (
+    COPY,
+    REFUSALS,
+    REJECTIONS,
+    RETRY,
+    SAME,
+    SAME_CAUSE,
+    WORKAROUND,
+    count_cases,
+)
 from simulations.lab.ssh_host import SSHD
 from tests.simulations.lab.requirements import GO, skip_reason
 
 SEED = 1
-STEPS = 8
+STEPS = 5
 # No delay is near a timeout of `go` or of the node, so the results are the same on a busy machine.
 EPISODES = (
     Episode(TroubledWork.get_latest, Trouble(Kind.SLOW_LOOKUPS, 2)),
@@ -38,6 +48,15 @@ EPISODES = (
     Mishap(Mishaps.rename_branch, GITHUB_SSH),
     Mishap(Mishaps.delete_tag, SELF_HOSTED_HTTPS),
     Mishap(Mishaps.interrupt_git),
+    Mishap(Mishaps.get_tagged_together),
+)
+GIT_ROUTE_EPISODES = (
+    Mishap(Mishaps.stop_node),
+    Mishap(Mishaps.get_slashed_branch),
+    Mishap(Mishaps.upgrade_replaced),
+    Mishap(Mishaps.get_tagged_together),
+    Mishap(Mishaps.upgrade_to_patch),
+    Mishap(Mishaps.override_goproxy),
 )
 
 pytestmark = [
@@ -52,12 +71,17 @@ pytestmark = [
 
 @pytest.mark.waits
 @pytest.mark.timeout(900)
-def test_commands_of_a_working_day_work_during_an_outage(tmp_path: Path) -> None:
+def test_commands_of_a_working_day_work_during_an_outage_on_both_routes(tmp_path: Path) -> None:
     assert GO is not None
     plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, STEPS)
-    day = run_day(replace(plan, episodes=()), tmp_path, SEED)
+    day = run_day(replace(plan, episodes=GIT_ROUTE_EPISODES, via=Via.GIT), tmp_path, SEED)
     assert not day.failures, day.describe()
-    assert {ON_MEMBER, IN_CI, READY, COPIES} <= {result.check for result in day.results}
+    assert {*MEMBER_CHECKS, IN_CI, READY, COPIES, ADVICE} <= {result.check for result in day.results}
+    for check in FETCHED.values():
+        authors = {result.kind for result in day.results if result.check == check}
+        assert len(authors) == len(Via)
+    assert count_cases(day.comparisons).keys() == set(Case)
+    assert not any(result.exception for result in day.results)
 
 
 @pytest.mark.waits
@@ -71,7 +95,7 @@ def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
     survived = {result.kind for result in day.results if result.check == SAME}
     assert survived >= {Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT, Kind.GAP}
     assert {result.kind for result in day.results if result.check == SAME_CAUSE} == REFUSALS.keys() - {"other"}
-    assert {COPY, REJECTIONS} <= {result.check for result in day.results}
+    assert {COPY, REJECTIONS, WORKAROUND} <= {result.check for result in day.results}
 
     twin = [(it.trouble.kind, pair.twin) for it in day.comparisons for pair in it.pairs]
     assert any("switching to go1.99" in outcome.output for _, outcome in twin)

@@ -10,10 +10,18 @@ import pytest
 if sys.platform != "linux":
     pytest.skip("the lab needs Linux", allow_module_level=True)
 
-from simulations.lab.day.company import GITHUB_HTTPS, LARGE_REPOSITORIES, ON_GITHUB, SELF_HOSTED, Conventions
+from simulations.lab.day.company import (
+    GITHUB_HTTPS,
+    LARGE_REPOSITORIES,
+    ON_GITHUB,
+    OTHER_PROXY,
+    SELF_HOSTED,
+    Conventions,
+    Via,
+)
 from simulations.lab.day.results import PRIVACY
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Server, Trouble
-from simulations.lab.day.twin import Comparison, Outcome, Pair, Promise
+from simulations.lab.day.twin import Case, Comparison, Detour, Outcome, Pair, Promise
 from simulations.lab.day.twin_rules import (
     COPY,
     NO_DOWNGRADE,
@@ -23,7 +31,10 @@ from simulations.lab.day.twin_rules import (
     SAME_CAUSE,
     SKIPPED_UPGRADE,
     TRAFFIC,
+    WORKAROUND,
     judge,
+    judge_coverage,
+    needed_detour,
 )
 
 LIB = LARGE_REPOSITORIES[GITHUB_HTTPS]
@@ -104,7 +115,58 @@ CASES = {
 
 @pytest.mark.parametrize(("comparison", "broken"), CASES.values(), ids=CASES)
 def test_a_comparison_breaks_exactly_these_rules(comparison: Comparison, broken: list[str]) -> None:
-    assert [result.check for result in judge([comparison]) if result.failure] == broken
+    assert broken_rules(comparison) == broken
+
+
+def special(case: Case, error: str = "", version: str = CURRENT) -> Comparison:
+    """The twin upgrades. The member ends at `version`, and reports `error` unless that is empty."""
+    comparison = get("latest", version, NEWER)
+    member = replace(outcome(version), status=1 if error else 0, output=error)
+    return replace(comparison, pairs=[replace(comparison.pairs[0], member=member, case=case)])
+
+
+def broken_rules(comparison: Comparison) -> list[str]:
+    return [result.check for result in judge([comparison]) if result.failure]
+
+
+KNOWN_DIFFERENCES = {
+    "slash": get("feature/login", FAILS, NEWER),
+    "replaced": special(Case.REPLACED, version="v0.0.0-00010101000000-000000000000"),
+    "nested": special(Case.TAGGED_TOGETHER, f"module {LIB}@{NEWER} found, but does not contain package {LIB}/api"),
+    "patch": special(Case.PATCH, 'can\'t query version "patch" of module'),
+    "stopped": special(Case.STOPPED_NODE, "dial tcp 127.0.0.1:3070: connect: connection refused"),
+    "leak": replace(get("latest", NEWER, NEWER), leaks=[f"/{OTHER_PROXY}/{LIB}/@v/list"]),
+}
+
+
+@pytest.mark.parametrize("comparison", KNOWN_DIFFERENCES.values(), ids=KNOWN_DIFFERENCES)
+def test_a_known_difference_is_permitted_only_on_the_node_route_without_gonoproxy(comparison: Comparison) -> None:
+    assert not broken_rules(comparison)
+    assert needed_detour(comparison, comparison.pairs[0]) is Detour.TO_GIT
+    assert broken_rules(replace(comparison, detour=Detour.TO_GIT)) == [PRIVACY if comparison.leaks else WORKAROUND]
+    assert broken_rules(replace(comparison, via=Via.GIT)) == [PRIVACY if comparison.leaks else SAME]
+
+
+@pytest.mark.parametrize("case", Case)
+def test_a_case_permits_no_other_error(case: Case) -> None:
+    assert broken_rules(special(case, NO_BRANCH)) == [SAME]
+
+
+def test_the_git_route_has_no_old_answer_and_no_spare_clone() -> None:
+    comparison = replace(get("latest", CURRENT, NEWER, LONG_GAP), via=Via.GIT, member_bytes=21_000_000)
+    assert broken_rules(comparison) == [SAME, TRAFFIC]
+
+
+def test_the_git_route_must_get_a_copy_only_under_run() -> None:
+    comparison = replace(refused(NO_BRANCH, Promise({LIB: CURRENT})), via=Via.GIT)
+    assert not broken_rules(comparison)
+    assert needed_detour(comparison, comparison.pairs[0]) is Detour.TO_NODE
+    assert broken_rules(replace(comparison, detour=Detour.TO_NODE)) == [COPY]
+
+
+def test_a_case_counts_only_without_a_detour() -> None:
+    day = [special(Case.PATCH), replace(special(Case.SLASH), detour=Detour.TO_GIT)]
+    assert [result.kind for result in judge_coverage(day) if not result.failure] == [Case.PATCH]
 
 
 @pytest.mark.parametrize(("seconds", "broken"), [(20, []), (100, [RETRY])])
