@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.machine_names import MachineNames
+    from p2pmods.mesh.messages import RouteStatus
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.relay import RelayJob
     from p2pmods.mesh.transfer.sender import FilesForPeers
@@ -114,6 +115,7 @@ class MeshContext:
     check_head: Callable[[bytes, str], Awaitable[object]]
     on_uploaded: Callable[[str, FileKey, int, int], None]
     announced: Callable[[ModuleVersion], Iterable[str]]  # see `Holders`
+    own_route: Callable[[], RouteStatus]  # blocks
     rate_limiter: UploadRateLimiter
     names: MachineNames
     limits: MeshLimits
@@ -190,7 +192,7 @@ def build_membership(
         links, bans, directors=lambda: rendezvous.directors, record=lambda: records.record.raw, limits=limits.members
     )
     role_driver = RoleDriver(roles, links, on_role_change)
-    teammates = TeammateStatus(links, role_driver, inputs.policy)
+    teammates = TeammateStatus(links, role_driver, inputs.policy, inputs.context.own_route)
     holders = Holders(
         links,
         inputs.policy,

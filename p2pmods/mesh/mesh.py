@@ -31,6 +31,7 @@ from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.mesh.links.pool import LinkRules, Links
+from p2pmods.mesh.messages import GetRoute
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_rate import VPN_RATE, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -238,8 +239,9 @@ class Mesh:
         return self.links.linked() | self.roles.machine.live_directors()
 
     def outdated(self) -> set[str]:
-        """Return the linked peers that need an upgrade. One that only lacks surveys is asked in another way."""
-        return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - {Survey, GetUnsigned}}
+        """Return the linked peers that need an upgrade. A team works without the optional requests."""
+        optional = {Survey, GetUnsigned, GetRoute}
+        return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - optional}
 
     def suppliers(self) -> frozenset[str]:
         """Return the online peers, except the teammates that say that they are not uploading."""

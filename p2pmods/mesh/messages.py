@@ -14,6 +14,7 @@ from p2pmods.protocol.identity.records import MAX_ENDPOINTS, MAX_RECORD, Endpoin
 from p2pmods.protocol.transfer.messages import MAX_PATH, MAX_VERSION, SHA256_SIZE, TOKEN_SIZE, GetByHash
 from p2pmods.protocol.wire.codec import at_most, between, message, size
 
+MAX_ROUTE_PATTERNS: Final = 4000  # characters
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
 
 
@@ -105,6 +106,24 @@ class LinkStatus:
 
     is_over_vpn: bool
     flags: int = attrs.field(validator=between(0, 0xFFFF))
+
+
+@message(122)
+class GetRoute:
+    """A member's request for how a teammate's `go` command gets modules. The response is RouteStatus."""
+
+
+@message(123)
+class RouteStatus:
+    """The response to GetRoute. `uses_node` says that GOPROXY begins with the sender.
+
+    `via_git` has the team's private patterns that `go` requests from no proxy. `bypasses_rules` says that the team's
+    rules cover such a path, whether or not the team shares it.
+    """
+
+    uses_node: bool
+    via_git: str = attrs.field(validator=at_most(MAX_ROUTE_PATTERNS))
+    bypasses_rules: bool
 
 
 @message(32)

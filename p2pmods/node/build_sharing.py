@@ -11,6 +11,7 @@ from p2pmods.builds.buildcache.service import BuildCache
 from p2pmods.builds.projects.location import UNKNOWN
 from p2pmods.builds.replication.audience import Audience
 from p2pmods.builds.sessions.build_processes import caches_in_use
+from p2pmods.node.own_route import own_route
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
@@ -85,6 +86,7 @@ def build_sharing(
             ),
             hides_projects=lambda team: not Audience(fetch.projects, core.privacy.shared).includes(team, UNKNOWN),
             announced=replication.holders,
+            own_route=partial(own_route, context, swarms),
             relayed=relay,
             seed_queue=replication.seed_queue,
             services=[service.serve for service in services if service is not None],

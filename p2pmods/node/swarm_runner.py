@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
+    from p2pmods.mesh.messages import RouteStatus
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.proxy.sharing.shared_files import SharedFiles
@@ -132,6 +133,7 @@ class MeshParts:
     peer_files: Callable[[SharingPolicy], SharedFiles]  # returns the files that a swarm with this policy may download
     hides_projects: Callable[[str], bool]  # whether a project may be hidden from the team with this name
     announced: Callable[[str, ModuleVersion], Iterable[str]]  # the members of that team whose catalogs list a version
+    own_route: Callable[[str], RouteStatus]  # what that team may know about the settings of `go`
     relayed: RelayDownloads
     seed_queue: SeedQueue | None  # None unless the node is a seed
     services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
@@ -182,6 +184,7 @@ class SwarmRunner:
             check_head=sumdb.check_peer_head,
             on_uploaded=on_uploaded,
             announced=partial(parts.announced, config.swarm.name),
+            own_route=partial(parts.own_route, config.swarm.name),
             rate_limiter=parts.rate_limiter,
             names=parts.names,
             limits=limits,

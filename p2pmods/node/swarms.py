@@ -230,6 +230,16 @@ class Swarms:
         saved = None if view.document is None else view.document.saved
         return {**view.report(), "policy_text": "" if saved is None else saved.text}
 
+    async def add_routes(self, report: TeamReport) -> None:
+        """Ask the online members for their routes, and add those to the result of `team_report`."""
+        from p2pmods.mesh.team.report import add_route
+
+        team = self.team(report["name"])
+        mesh = None if team is None else self._running_mesh(team.setting)
+        routes = {} if mesh is None else await mesh.teammates.ask_routes(mesh.connected() - {mesh.node_id})
+        for member in report["members"]:
+            add_route(member, routes.get(member["node_id"]))
+
     @property
     def _node_id(self) -> str:
         return saved_node_id(self._config.data) or "" if (parts := self._parts()) is None else parts.key.node_id

@@ -3,6 +3,14 @@
 from typing import NotRequired, TypedDict
 
 
+class MemberRoute(TypedDict):
+    """How a member's `go` command gets modules without `p2pmods run`."""
+
+    uses_node: bool
+    via_git: str  # the team's private patterns that it downloads from Git by itself
+    bypasses_rules: bool  # whether the team's rules cover any path that it downloads from Git
+
+
 class TeamMember(TypedDict):
     """A machine in a team. A team without an administrator has no `has_policy` or `invite`, so they are None."""
 
@@ -18,6 +26,9 @@ class TeamMember(TypedDict):
     short_version: NotRequired[str | None]  # as tables show it
     has_policy: bool | None  # whether it has confirmed that it applies the current policy
     invite: str | None  # the ID of the invite with which it joined
+    # These are present only if routes were requested, and are None if the member has not reported one.
+    route: NotRequired[MemberRoute | None]
+    is_reached_by_rules: NotRequired[bool | None]  # whether all rules of the policy apply to its `go` command
 
 
 class NonMember(TypedDict):

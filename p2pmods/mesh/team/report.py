@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     )
     from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.mesh.messages import RouteStatus
     from p2pmods.mesh.team.document_sync import DocumentSync
     from p2pmods.mesh.team.roster import Roster
     from p2pmods.mesh.team.team_document import TeamDocument
@@ -168,6 +169,19 @@ class TeamView:
             "waiting_id": self.node_id if reason == NEEDS_APPROVAL else None,
             "undecided": list(filter(_is_undecided, self._non_members())) if self.node_id in document.admins else [],
         }
+
+
+def add_route(member: TeamMember, route: RouteStatus | None) -> None:
+    """Add what `member` has said about its `go` command. `route` is None if it has not answered."""
+    member["route"] = None
+    member["is_reached_by_rules"] = None
+    if route is not None:
+        member["route"] = {
+            "uses_node": route.uses_node,
+            "via_git": route.via_git,
+            "bypasses_rules": route.bypasses_rules,
+        }
+        member["is_reached_by_rules"] = member["has_policy"] and route.uses_node and not route.bypasses_rules
 
 
 def _is_undecided(item: NonMember) -> bool:

@@ -269,6 +269,8 @@ async def _teams(node: CommandTarget, request: ControlRequest) -> TeamReport | d
         return {"teams": found}
     if (report := node.swarms.team_report(request.rest)) is None:
         raise UserError(f"this node is not in a team named {printable(request.rest)}")
+    if "routes" in request.query:
+        await node.swarms.add_routes(report)
     return report
 
 

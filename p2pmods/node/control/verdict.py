@@ -17,9 +17,15 @@ from p2pmods.config.off_record import is_off
 from p2pmods.config.pattern_normalization import is_via_node
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.team_patterns import intersect_patterns, join_patterns
+from p2pmods.config.team_patterns import (
+    intersect_patterns,
+    join_patterns,
+    overlaps,
+    split_patterns,
+    subtract_patterns,
+)
 from p2pmods.config.values import Address
-from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -60,13 +66,22 @@ def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") ->
 def go_status(data: Path, settings: GoSettings, report: StatusReport) -> GoReport:
     """Return the `go` section for `report`, with the route of its teams' private modules."""
     go = go_report(data, settings.get("GOPROXY"), report["api"], settings.get("GONOPROXY"))
-    go["via_git"] = str(intersect_patterns(shared_patterns(report), direct_patterns(settings)))
+    go["via_git"] = str(via_git(shared_patterns(report), settings))
     return go
 
 
 def direct_patterns(settings: GoSettings) -> Patterns:
-    """Return the paths that `go` requests from no proxy."""
-    return Patterns(settings.get("GONOPROXY") or settings.get("GOPRIVATE"))
+    """Return the paths that `go` requests from no proxy. A value such as `none` stands for no path."""
+    listed = settings.get("GONOPROXY") or settings.get("GOPRIVATE")
+    return Patterns(",".join(filter(can_match, listed.split(","))))
+
+
+def via_git(private: Patterns, settings: GoSettings) -> Patterns:
+    """Return patterns that cover the `private` paths that `go` requests from no proxy."""
+    direct = direct_patterns(settings)
+    nested = intersect_patterns(private, direct)
+    crossing = (item for item in split_patterns(private) if overlaps(item, subtract_patterns(direct, private)))
+    return join_patterns(nested, *map(Patterns, crossing))
 
 
 def shared_patterns(report: StatusReport) -> Patterns:

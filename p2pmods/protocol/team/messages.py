@@ -1,4 +1,4 @@
-"""The messages with which nodes exchange a team's document, which use the numbers 120 to 129."""
+"""The messages with which nodes exchange a team's document, which use the numbers 120 and 121."""
 
 from typing import Final
 

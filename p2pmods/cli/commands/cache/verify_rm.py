@@ -13,7 +13,8 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.options import data_option, json_option
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, table
+from p2pmods.cli.report.rule_reach import block_hints
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, print_messages, table
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -90,6 +91,7 @@ def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
     else:
         for name in report["removed"]:
             echo(f"Removed and blocked {printable(name)}.")
+            print_messages(block_hints(name.partition("@")[0]))
             echo(f"hint: to unblock it, run `{suggest(f'get {printable(name)}')}`")
         for name in report["missing"]:
             echo_err(f"p2pmods: cannot remove {printable(name)}: it is not in the cache")

@@ -27,6 +27,7 @@ from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
+from p2pmods.cli.report.rule_reach import local_rule_hints
 from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.report.status_summary import (
     bucket_text,
@@ -125,8 +126,16 @@ def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbo
         lines = [shown["verdict"]["text"], *hint_lines(advice)]
     else:
         lines = summary_lines(shown, advice)
+    lines += _rule_hints(report, directory)
     for line in (*lines, *_stopped_docker_lines(report, directory), *_hint_to_agree(report, directory)):
         echo(line)
+
+
+def _rule_hints(report: StatusReport, data: Path) -> list[str]:
+    if (rules := report.get("rules")) and (rules["deny"] or rules["allow"]):
+        with suppress(UserError):  # The report has the errors in config.toml.
+            return local_rule_hints(load_settings({"data": str(data)}, show_notices=False))
+    return []
 
 
 def _stopped_docker_lines(report: StatusReport, data: Path) -> list[str]:

@@ -13,7 +13,8 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import Flags, has_subcommand, json_option, with_settings
-from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
+from p2pmods.cli.report.rule_reach import local_rule_hints
+from p2pmods.cli.terminal.output import echo, echo_json, plural, print_messages, table, warn
 from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
 from p2pmods.config.load import has_custom_sumdb
@@ -96,6 +97,7 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
         ]
     for line in table(rows):
         echo(printable(line, 2000))
+    print_messages(local_rule_hints(config))
 
 
 def _rule_rows(rules: Sequence[Rule]) -> list[tuple[str, str]]:

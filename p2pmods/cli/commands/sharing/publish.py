@@ -93,6 +93,8 @@ def _print_result(report: PublishReport) -> None:
     else:
         echo("You can use it on this machine:")
     echo(f"  {suggest(f'run -- go get {name}')}")
+    if not report["public"]:
+        echo("Until you push the tag, it needs `p2pmods run` wherever `go` gets private modules from Git.")
     if not report["public"] and report["swarms"]:
         echo(f"hint: keep the node running with `{suggest('start')}`")
     elif not report["public"]:

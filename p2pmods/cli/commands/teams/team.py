@@ -197,7 +197,7 @@ def show(name: str | None, data: Path | None, *, as_json: bool) -> None:
     directory = data_directory(data)
     team = choose_team(directory, name)
     with connect_to_node(directory) as node:
-        report: TeamReport = node.get(f"teams/{team.name}")
+        report: TeamReport = node.get(f"teams/{team.name}", {"routes": "yes"} if as_json else None)
     report.pop("policy_text", None)
     if as_json:
         echo_json(report)

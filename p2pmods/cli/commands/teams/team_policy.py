@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -24,6 +25,7 @@ from p2pmods.cli.commands.teams.team import (
 from p2pmods.cli.commands.teams.team_plan import choose_team, team_to_accept
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, team_option, yes_option
+from p2pmods.cli.report.rule_reach import unreached_lines
 from p2pmods.cli.terminal.output import echo, echo_err, plural, print_messages, require_yes, table, warn
 from p2pmods.config.joined_swarms import no_administrator_error, read_memberships
 from p2pmods.config.rule_warnings import rule_warnings
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.team import DeniedNeeds, TeamReport
     from p2pmods.config.team_policy import TeamPolicy
     from p2pmods.go.gomod.patterns import Patterns
+
+_WITH_ROUTES: Final = {"routes": "yes"}
 
 
 @team_option
@@ -53,7 +57,7 @@ def show(name: str | None, data: Path | None) -> None:
     directory = data_directory(data)
     team = choose_team(directory, name)
     with connect_to_node(directory) as node:
-        report: TeamReport = node.get(f"teams/{team.name}")
+        report: TeamReport = node.get(f"teams/{team.name}", _WITH_ROUTES)
     if (membership := report["membership"]) is None:
         raise no_administrator_error(team.name)
     problems = list(membership_problems(team.name, membership))
@@ -63,6 +67,9 @@ def show(name: str | None, data: Path | None) -> None:
     state = "is" if text.strip() else "is empty. It was"
     echo_err(f"The policy of team {team.name} {state} set by {printable(membership['policy']['author'])}.")
     print_policy(text)
+    with suppress(ValueError):  # `problems` explains a policy that this release cannot read.
+        for line in unreached_lines(report, parse_policy(text), is_in_effect=True):
+            echo_err(line)
     for problem in problems:
         warn(str(problem))
 
@@ -99,14 +106,19 @@ def replace_policy(file: Path, name: str | None, data: Path | None, *, skip_conf
         dropped = subtract_patterns(parse_policy(old).private, policy.private)
         preview = node.post(route, {"action": "preview_policy", "text": text, "dropped": str(dropped)})
         _print_denied(preview["denied"], report)
+        predicted = unreached_lines(node.get(route, _WITH_ROUTES), policy, is_in_effect=False)
+        print_messages(predicted)
         if dropped:
             _print_unshared(dropped, preview.get("unshared", []), report)
         _warn_of_ci_values(added, report)
         print_last_contact(report)
         require_yes(skip=skip_confirmation)
         told = node.post(route, {"action": "set_policy", "text": text, "replaced": old})["told"]
+        unreached = unreached_lines(node.get(route, _WITH_ROUTES), policy, is_in_effect=True)
     echo(f"Set the policy of team {report['name']}.")
     print_delivery("The policy", told, report)
+    if unreached != predicted:  # Only a member can compare the rules with the patterns that it does not share.
+        print_messages(unreached)
     if added:
         accept_command = suggest("team policy accept")
         print_messages([f"hint: to share {added}, run `{accept_command}` on each machine, including this one"])

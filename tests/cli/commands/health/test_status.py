@@ -251,6 +251,7 @@ async def test_savings_count_only_avoided_downloads_and_survive_a_restart(sandbo
         ("*.example", "corp.example"),
         ("corp.example/lib,own.example", "corp.example/lib"),
         ("p2pmods,own.example", ""),
+        ("*.example/lib", "corp.example"),
         ("none", ""),
     ],
 )
