@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.transfer.messages import GetUnsigned, GetVersions, UnsignedReply
 from tests.mesh.private_modules import LIB, fetch_statuses, start, team_mesh
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
+from tests.world import zip_h1
 
 pytestmark = pytest.mark.slow
 
@@ -70,6 +72,21 @@ async def test_go_sum_decides_if_copies_cannot(world, cluster, obstacle):
     assert "go.sum" in response.text
     get = await command(bob, go_sum(world, LIB))
     assert (await get(LIB, "zip")).content == world.zips[LIB]
+
+
+async def test_replicated_copy_has_the_real_info(world, cluster):
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    private_modules = bob.node.fetcher._peers.private_modules
+    key, h1 = FileKey(LIB, FileKind.ZIP), zip_h1(LIB, world.zips[LIB])
+    assert await private_modules.copy(team_mesh(bob), key, h1, bob.node.foreground)
+    await cluster.stop(ann)
+    assert (await bob.file(LIB, "info")).content == INFO
+
+
+async def test_version_without_any_evidence_fails_with_advice(world, cluster):
+    bob = await start(cluster, "bob", upstream=world.upstream.url.replace("http:", "https:"))
+    assert "go.sum" in (await bob.file(LIB, "mod")).text
 
 
 async def test_older_teammate_still_answers_the_other_questions(world, cluster, monkeypatch):

@@ -321,7 +321,8 @@ class Fetcher:
             tried += filter(None, [from_peers, search.outcomes.get(Place.BUCKET), remote])  # The last one decides.
         if key.kind is FileKind.INFO and await self._can_synthesize(request):
             return synthesized_info(key)
-        failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=self._team_advice(key, request.h1))
+        advice = self._team_advice(key, request.h1) or self._go_sum_advice(request, tried[-1])
+        failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=advice)
         if has_waiting_client():  # a failed prefetch is not worth reporting
             self._failures.add(failure)
         return failure
@@ -333,7 +334,7 @@ class Fetcher:
     async def _search_remote(self, search: Search) -> FetchResult | SourceError:
         """Go through the tables of the sources on other machines, and return the file or the last error."""
         key = search.request.key
-        is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
+        is_shared = self._is_shared(key)
         tables = (
             (team_sources, slow_team_sources) if is_shared else (default_sources, slow_default_sources, last_sources)
         )
@@ -391,6 +392,20 @@ class Fetcher:
         ):
             return ""
         return f"to get it from a peer's cache, run `{suggest('team create NAME')}` and have the peer join the team"
+
+    def _go_sum_advice(self, request: FetchRequest, error: SourceError) -> str:
+        """Return the advice for a shared private file that teammates may still have under its hash, or else ""."""
+        if (
+            request.h1 is not None
+            or not isinstance(error, Unavailable)
+            or error.advice
+            or not self._is_shared(request.key)
+        ):
+            return ""
+        return "try again when its host responds, or copy its lines from the go.sum of an online teammate who has it"
+
+    def _is_shared(self, key: FileKey) -> bool:
+        return self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
 
     def may_be_with_teammates(self, key: FileKey) -> bool:
         """Return whether only teammates could supply the file now, if the node knew its hash."""

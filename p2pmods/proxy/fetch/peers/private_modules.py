@@ -95,8 +95,7 @@ class PrivateModuleFetcher:
         receive = partial(receive_by_hash, self._ingester, mesh, key, h1, accept)
         if is_found := await foreground.run_yielding(receive) is not None:
             await self._manifests.keep_for_copy(mesh, key, h1)
-            if key.kind is FileKind.MOD:
-                await self.copy_info(mesh, key.module)
+            await self.copy_info(mesh, key.module)
         return is_found
 
     async def copy_info(self, mesh: Mesh, module: ModuleVersion) -> FetchResult | None:
