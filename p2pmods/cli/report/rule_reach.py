@@ -39,8 +39,12 @@ def _run_hint(paths: str, what: str) -> str:
 def unreached_lines(report: TeamReport, policy: TeamPolicy, *, is_in_effect: bool) -> list[str]:
     """List the members that the rules of `policy` are not known to reach. `report` must have the routes."""
     rules = Rules(policy.deny, policy.allow)
+    if not rules:
+        return []
+    if not any(member["is_online"] for member in report["members"]):  # Not even this node is.
+        return [f"hint: to see whom the rules do not reach, start the node with `{suggest('start')}`"]
     rows = []
-    for member in report["members"] if rules else ():
+    for member in report["members"]:
         if not member["has_left"] and (reason := _why_unreached(member, rules, is_in_effect=is_in_effect)):
             node = member["node_id"]
             rows.append((node_label(node, {node: printable(member["name"] or "")}), reason))

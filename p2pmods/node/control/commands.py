@@ -75,6 +75,9 @@ class SwarmControl(Protocol):
     def invite_for(self, name: str) -> PrivateSwarm | None:
         """Return the team's secret and addresses for an invite, or None if the node is not in that team."""
 
+    async def add_routes(self, report: TeamReport) -> None:
+        """Add the routes of the members to the result of `team_report`."""
+
     def team_report(self, name: str) -> TeamReport | None:
         """Return the members, invites and policy of a team, or None if the node is not in it."""
 

@@ -85,6 +85,8 @@ def _user() -> str:
 def _print_result(report: PublishReport) -> None:
     name = printable(f"{report['module']}@{report['version']}", 500)
     echo(f"Published {name}." if report["new"] else f"{name} is already published with the same content.")
+    if not report["public"]:
+        echo("Until you push the tag, it needs `p2pmods run` wherever `go` gets private modules from Git.")
     if report["public"]:
         echo("It matches the checksum database, so any peer can download it from this node:")
     elif report["swarms"]:
@@ -93,8 +95,6 @@ def _print_result(report: PublishReport) -> None:
     else:
         echo("You can use it on this machine:")
     echo(f"  {suggest(f'run -- go get {name}')}")
-    if not report["public"]:
-        echo("Until you push the tag, it needs `p2pmods run` wherever `go` gets private modules from Git.")
     if not report["public"] and report["swarms"]:
         echo(f"hint: keep the node running with `{suggest('start')}`")
     elif not report["public"]:

@@ -286,6 +286,7 @@ async def test_published_module_builds_offline(sandbox: Sandbox, repository: Pat
         write(app, {"app.go": f'package app\n\nimport lib "{LIB}"\n\nvar Text string = lib.Hello()\n'})
         suggested = f"p2pmods run -- go get {LIB}@v1.0.0"
         assert published.out.splitlines()[-1].endswith(suggested), "this must work even without a team"
+        assert "Until you push the tag" in published.out
         for command in (("get", f"{LIB}@v1.0.0"), ("build", ".")):
             result = await sandbox.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
             assert result.status == 0, result.err

@@ -48,6 +48,7 @@ async def test_policy_names_the_members_that_a_rule_may_miss(machine):
         await check(is_reached)
     await succeeds(bob, "stop")
     await check(None)
+    assert "start the node" in (await bob.run("team", "policy")).err
 
 
 def test_block_needs_run_only_for_a_path_that_goes_to_git(monkeypatch):
