@@ -157,6 +157,8 @@ def build_replication(
                 follower,
                 inventory,
                 store,
+                copier=copier,
+                gate=gate,
                 ingester=ingest.ingester,
                 privacy=core.privacy,
                 routes=routes,

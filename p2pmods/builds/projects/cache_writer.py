@@ -15,7 +15,7 @@ import secrets
 import stat
 import sys
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
@@ -106,13 +106,6 @@ class CacheWriter:
             raise CacheBeingCleaned
         # Where listing the processes is slow, it may take at most half of the time.
         self._safe_until = time.monotonic() + max(_GO_START_DURATION, time.thread_time() - started)
-
-
-def is_discarded(directory: Path) -> bool:
-    """Return whether a module cache is gone for good: with its parent, or from a shared directory such as /tmp."""
-    with suppress(OSError):
-        return not directory.exists() and bool(directory.parent.stat().st_mode & stat.S_ISVTX)
-    return True
 
 
 def _is_own(directory: Path) -> bool:

@@ -5,6 +5,8 @@ These *direct* files are the ones that GONOPROXY matches, or all files if GOPROX
 
 from __future__ import annotations
 
+import stat
+import tempfile
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -82,9 +84,16 @@ class GoRoutes:
             uses_node=not is_recorded or not self.is_workstation or any(map(self._is_node, proxies.split("|"))),
         )
 
+    def repeated(self, mode: BuildMode) -> BuildMode:
+        """Return an earlier build's mode, with the usual cache if its own was temporary. Blocks."""
+        if not mode.module_cache or not _is_discarded(Path(mode.module_cache)):
+            return mode
+        values = GoSettings({**self.environ, "GOENV": mode.goenv}).emulate_go_env()
+        return replace(mode, module_cache=values["GOMODCACHE"])
+
     def missing(self, modes: Iterable[BuildMode], needs: Sequence[Need]) -> list[str]:
         """Return the names of the direct files that Go's cache lacks in one of the `modes`. Blocks."""
-        routes = list(map(self.of, modes))
+        routes = [self.of(self.repeated(mode)) for mode in modes]
         return [need.name for need in needs if any(route.lacks(need) for route in routes)]
 
     def _is_node(self, url: str) -> bool:
@@ -94,3 +103,12 @@ class GoRoutes:
             record = read_setup_record(self.data)
             return record is not None and replace(self.addresses, recorded=record.node).matches(url)
         return False
+
+
+def _is_discarded(cache: Path) -> bool:
+    """Return whether a module cache is gone for good: together with its parent, or from a directory such as /tmp."""
+    with suppress(OSError):
+        if cache.exists():
+            return False
+        return bool(cache.parent.stat().st_mode & stat.S_ISVTX) or cache.parent.samefile(tempfile.gettempdir())
+    return True

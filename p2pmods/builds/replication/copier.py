@@ -29,7 +29,7 @@ from p2pmods.proxy.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
 from p2pmods.proxy.ingest.spool import Spool
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.go.gomod.module import ModuleVersion
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 
 # How many times its announced size a file may have. Two zips with the same contents can be compressed differently.
 SIZE_TOLERANCE: Final = 2
+MAX_INFO_REQUESTS: Final = 8  # at once
 
 
 class Copier:
@@ -121,6 +122,20 @@ class Copier:
                 return True
         return False
 
+    async def copy_own_infos(self, modules: Iterable[ModuleVersion]) -> None:
+        """Store the `.info` files of private versions, as far as a team shares them and a teammate has them."""
+        pending = iter(modules)
+
+        async def work() -> None:
+            for module in pending:
+                if (mesh := self._private_modules.mesh_for(module.path)) is not None:
+                    await self._attempt(module, partial(self._private_modules.copy_info, mesh, module))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(MAX_INFO_REQUESTS):
+                nursery.start_soon(work)
+        await self._fetcher.wait_committed()
+
     async def copy_own_zip(self, key: FileKey) -> None:
         """Copy a public zip of this machine's projects, if a peer on the LAN has it."""
         for mesh in directories(self._meshes(), key.module.path):
@@ -134,7 +149,7 @@ class Copier:
                     await self._copy_zip(mesh, key, nearby, math.inf)
                     return
 
-    async def _attempt(self, module: ModuleVersion, copy: Callable[[], Awaitable[None]]) -> bool:
+    async def _attempt(self, module: ModuleVersion, copy: Callable[[], Awaitable[object]]) -> bool:
         with error_boundary("replication", module=str(module)), working_for(FetchPurpose.BACKGROUND):
             try:
                 with trio.fail_after(self._limits.copy_timeout):

@@ -29,6 +29,15 @@ async def test_fetched_commit_is_read_without_changing_the_repository(desk, pref
     assert contents(desk.clone) == before
 
 
+async def test_only_the_upstream_of_the_current_branch_is_incoming(desk):
+    desk.start(module(1))
+    git(desk.remote, "branch", "feature")
+    desk.push_and_fetch(module(2))
+    git(desk.clone, "checkout", "-q", "feature")
+    assert await desk.versions() == [1, 2]
+    assert {need.key.module.version for need in desk.projects.all()[0].committed.incoming} == {"v1.1.0"}
+
+
 async def test_unchanged_project_is_not_read_again(desk, monkeypatch):
     desk.start(module(1))
     await trio.sleep(0.1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import tempfile
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,6 +16,7 @@ from p2pmods.cli.modules import get_repository
 from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from simulations import upstream_faults
+from tests.builds.projects.samples import write_files
 from tests.cli.module_files import ModuleFiles, contents
 from tests.cli.sandbox import read_until
 from tests.shells import Student
@@ -239,6 +241,20 @@ def publish_toolchains(course):
         for cpu in ("amd64", "arm64"):
             course.publish(f"golang.org/toolchain@v0.0.1-go1.99.0.{system}-{cpu}", files=programs)
     course.publish("lsp", go="1.99.0")
+
+
+async def test_plain_go_switches_toolchains_offline_after_get(course):
+    publish_toolchains(course)
+    sandbox = course.sandbox
+    project = write_files(sandbox.home / "newer", {"go.mod": "module newer\n\ngo 1.99.0\n"})
+    env = {"GOTOOLCHAIN": "auto", "GOMODCACHE": str(sandbox.home / "own"), "GOPROXY": "http://127.0.0.1:9"}
+    assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
+    assert (await sandbox.p2pmods("check", cwd=project, **env)).status == 0
+    environ = {**os.environ, **sandbox.env, **env}
+    built = await trio.run_process(["go", "build"], cwd=project, env=environ, capture_stdout=True)
+    assert built.stdout == b"switched\n"
+    shutil.rmtree(sandbox.home / "own" / "cache" / "download" / "sumdb")
+    assert (await sandbox.p2pmods("check", cwd=project, **env)).status == 1
 
 
 async def test_for_applies_to_the_toolchains_that_were_downloaded_earlier(course):

@@ -152,7 +152,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         if not os.environ.get("CI"):  # A job builds with `p2pmods run`, which requests private modules too.
             verdict = _with_direct(verdict, files, routes, replace(mode, proxies=shell_proxies()))
         if not str(mode) and directory.samefile(files.directory):  # Otherwise the user asks about one build.
-            verdict = _with_earlier_builds(verdict, files, routes)
+            verdict = _with_earlier_builds(verdict, files, routes, mode)
     record_use(directory, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
@@ -285,7 +285,9 @@ def _with_direct(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes, mode: 
     if not lacking:
         return verdict
     hint = ""
-    if not routes.is_workstation:
+    if any(route.is_direct(need.path) and route.cache.contradicts(need.key, need.h1) for need in needs):
+        hint = f"Go's cache has other content than go.sum lists; run `go clean -modcache`, then `{suggest('get .')}`"
+    elif not routes.is_workstation:
         hint = f"run `{suggest('run -- go mod download')}` in the project"
     elif variables := _other_variables(mode):
         hint = f"run `{suggest('get .')}` in the project with the settings of its earlier build: {variables}"
@@ -305,13 +307,13 @@ def _other_variables(mode: BuildMode) -> str:
     )
 
 
-def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes) -> BuildVerdict:
-    """Return the verdict on the first recorded way of building the project that fails, or else `verdict`."""
+def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes, own: BuildMode) -> BuildVerdict:
+    """Return the verdict on the first recorded mode other than `own` that fails, or else `verdict`."""
     data = routes.data
     shell = shell_mode()
     known = Projects(data, time.time, ProjectLimits()).find(str(files.directory))
     for mode in known.modes if known is not None and verdict.builds and not os.environ.get("CI") else ():
-        if (used := mode.find_files(files.directory)) is None:
+        if mode == own or (used := mode.find_files(files.directory)) is None:
             continue
         other = verdict
         if (used.root, used.is_vendored) != (files.root, files.is_vendored):
@@ -320,7 +322,7 @@ def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes
             required = _required_files(need.key for need in needs_of(project, toolchain).build)
             other = replace(_with_denied(_locate_files(data, required, used)), built_with=str(mode))
         # This command replaces the recorded GOPROXY, and `p2pmods run` also overrides GONOPROXY.
-        current = replace(mode, proxies=shell.proxies)
+        current = replace(routes.repeated(mode), proxies=shell.proxies)
         if shell.proxies == WRAPPER_PROXY:
             current = replace(current, gonoproxy=shell.gonoproxy)
         if not (other := _with_direct(other, used, routes, current)).builds:
@@ -439,7 +441,7 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
     if verdict.direct_hint:
         return [*lines, *notes, *hint_lines(verdict.direct_hint)]
     if reasons.keys() >= set(missing):
-        return [*lines, *notes, _prefetch_hint(directory)]
+        return [*lines, *notes, f"hint: run `{_get_command(directory)}` to add the node's copies"]
     if verdict.holders is None:
         notes += [
             "Peers were not checked, because the node is not running.",
@@ -502,8 +504,11 @@ def _go_error_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
 
 
 def _prefetch_hint(directory: Path) -> str:
-    command = f"get {quoted(printable(str(directory), 500))}"
-    return f"hint: run `{suggest(command)}` while you are online"
+    return f"hint: run `{_get_command(directory)}` while you are online"
+
+
+def _get_command(directory: Path) -> str:
+    return suggest(f"get {quoted(printable(str(directory), 500))}")
 
 
 def _holders_text(name: str, holders: dict[str, list[str]] | None, peer_names: Mapping[str, str]) -> str:

@@ -415,14 +415,13 @@ function drawAnswer(id, isGood, text) {
 }
 
 /** Say whether a project can build offline and, if not, why and what to run. */
-function readiness({ directory, modules, missing, refused = 0, refusal, problem, direct = 0 }) {
+function readiness({ directory, modules, missing, refused = 0, refusal, problem }) {
   if (!missing) return el("span.in", `ready, ${count(modules, "module")}`);
   const absent = missing - refused; // `get` cannot download a refused file
-  const path = !problem && absent > direct ? shellQuote(directory) : null;
+  const path = !problem && absent ? shellQuote(directory) : null;
   return [
     el("span.out", problem ? `unknown: ${problem}` : refusal || `${count(absent, "file")} missing`),
     refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
-    direct ? el("span.line", withCode("private modules must be in Go's module cache: run `go mod download`")) : null,
     path ? command(hint(`get ${path}`)) : null,
   ];
 }

@@ -69,3 +69,10 @@ async def test_other_content_in_the_module_cache_is_reported_and_stays(ann, proj
     await fails(ann, "check", cwd=project)
     assert "go clean -modcache" in await fails(ann, "get", ".", cwd=project)
     assert recorded.read_text() == other
+
+
+async def test_the_temporary_cache_of_an_earlier_build_does_not_count(ann, project):
+    await succeeds(ann, "get", ".", cwd=project)
+    await succeeds(ann, "run", "--offline", "--fresh", "--", "go", "build", cwd=project)
+    assert " ready " in await succeeds(ann, "projects")
+    await succeeds(ann, "check", cwd=project)
