@@ -26,7 +26,7 @@ from p2pmods.testing.modzips import make_module_zip
 from simulations import upstream_faults
 from tests.cli.command_tree import ALL_COMMANDS
 from tests.cli.conftest import home  # noqa: F401 (a fixture)
-from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox, read_until
+from tests.cli.sandbox import COLOR, GREET, NEWER, USES_NODE, Sandbox, read_until
 
 LISTED = Path(__file__).with_name("interface.txt")
 ENUMS = {
@@ -102,7 +102,8 @@ class InterfaceRecorder:
 
     async def run(self, name, *arguments, case="", node="a"):
         """Run a command. `name` is its fixed words, and `case` distinguishes runs that should end differently."""
-        ended = await self.sandbox.p2pmods(*name.split(), *arguments, **self.env(node))
+        env = self.env(node) | (USES_NODE if name in ("get", "check") else {})
+        ended = await self.sandbox.p2pmods(*name.split(), *arguments, **env)
         self.lines.add(f"exit {name}{f' ({case})' if case else ''} = {ended.status}")
         if "--json" in arguments and ended.out:
             self.lines.update(keys_of(json.loads(ended.out), f"{name}: "))

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -29,6 +29,8 @@ GREET = ModuleVersion("example.com/greet", "v1.0.0")
 COLOR = ModuleVersion("example.com/Colour/v2", "v2.3.1")
 NEWER = ModuleVersion("example.com/greet", "v1.1.0")
 CONFIG_HOME = "Library/Application Support" if sys.platform == "darwin" else ".config"  # below HOME, on POSIX
+# As under `p2pmods run`: for `get` and `check`, `go` uses the node on any port, so its module cache does not matter.
+USES_NODE: dict[str, Any] = {"GOPROXY": "http://127.0.0.1:9/run-token"}
 
 
 class Sandbox:

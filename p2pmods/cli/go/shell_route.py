@@ -35,7 +35,7 @@ def shell_mode() -> BuildMode:
 def shell_routes(config: Config, node: RunningNode | None) -> GoRoutes:
     """Return the routes to the node that has `config`. `node` is that node, if it is running."""
     routes = GoRoutes.to_node(config, os.environ, None if node is None else node.api)
-    if node is None or not node.outlives_command or not routes.is_workstation:
+    if node is None or not routes.is_workstation or not node.outlives_command:
         return routes
     status = node.get("status")  # It may have been started with other settings than this command has.
     return replace(routes, is_server=is_server(status) or bool(status["mesh"].get("seed")))

@@ -6,7 +6,7 @@ import json
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from tests.cli.sandbox import Sandbox, read_until
+from tests.cli.sandbox import USES_NODE, Sandbox, read_until
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -50,12 +50,12 @@ class Cluster:
 
     async def run_json(self, name: str, *command: str | Path) -> Any:
         """Run a command for the node `name` with `--json`, and return the decoded output."""
-        result = await self.sandbox.p2pmods(*command, "--json", "--data", self.data(name))
+        result = await self.sandbox.p2pmods(*command, "--json", "--data", self.data(name), **USES_NODE)
         assert result.out, result.err
         return json.loads(result.out)
 
     async def run_text(self, name: str, *command: str | Path, status: int = 0) -> str:
-        result = await self.sandbox.p2pmods(*command, "--data", self.data(name))
+        result = await self.sandbox.p2pmods(*command, "--data", self.data(name), **USES_NODE)
         assert result.status == status, result
         return result.out + result.err
 

@@ -11,6 +11,7 @@ import trio
 
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.cli.runner import CommandResult, p2pmods_in_process
+from tests.cli.sandbox import USES_NODE
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
 
@@ -97,7 +98,9 @@ class NodeOwner:
 
     async def run(self, *arguments: str | Path, **env: str) -> CommandResult:
         with structlog.testing.capture_logs():  # The node would log to the command's standard output.
-            return await trio.to_thread.run_sync(lambda: p2pmods_in_process(*arguments, env=self.env | env))
+            return await trio.to_thread.run_sync(
+                lambda: p2pmods_in_process(*arguments, env=self.env | USES_NODE | env)
+            )
 
     async def check(self, modules: list[ModuleVersion], **env: str) -> dict[ModuleVersion, str]:
         done = await self.run("check", self.project(modules), "--json", **env)

@@ -21,6 +21,8 @@ NOWHERE = "http://127.0.0.1:9"  # Nothing listens there.
 class FakeNode:
     """A fake of the node's control API that records the requests it receives."""
 
+    api = "http://127.0.0.1:9"
+
     def __init__(self, served: int, proven_late: int | None, *, outlives_command: bool = False) -> None:
         self.served, self.proven_late, self.outlives_command = served, proven_late, outlives_command
         self.requests: list[tuple[str, Any]] = []
@@ -69,6 +71,7 @@ def test_get_waits_for_verification_before_its_node_stops(
         yield node
         node.requests.append(("ended", None))
 
+    monkeypatch.setenv("P2PMODS_SEED", "true")  # On a server, `get` needs no contents for Go's module cache.
     monkeypatch.setattr(get_command, "leased_node", leased_node)
     get_command.get({}, ["example.com/a@v1.0.0"], as_json=True)
     assert [path for path, _ in node.requests][-4:] == ["fetch", "prove", "sessions/run-x", "ended"]
@@ -82,6 +85,7 @@ def test_in_ci_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
 ) -> None:
     monkeypatch.setenv("CI", "true")
     node = FakeNode(0, 0, outlives_command=outlives_command)
+    monkeypatch.setenv("P2PMODS_SEED", "true")  # On a server, `get` needs no contents for Go's module cache.
     monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(node))
     sums = tmp_path / "go.sum"
     sums.write_text(f"example.com/a v1.0.0/go.mod h1:{'A' * 43}=\n")
@@ -93,6 +97,7 @@ def test_in_ci_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
 def test_name_too_long_for_a_url_is_an_ordinary_failure(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], version: str
 ) -> None:
+    monkeypatch.setenv("P2PMODS_SEED", "true")  # On a server, `get` needs no contents for Go's module cache.
     monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
     target = f"example.com/{'a' * 100_000}@{version}"
     assert get_command.get({}, [target], as_json=True) == 1
@@ -102,6 +107,7 @@ def test_name_too_long_for_a_url_is_an_ordinary_failure(
 def test_terminal_shows_download_progress_until_done(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    monkeypatch.setenv("P2PMODS_SEED", "true")  # On a server, `get` needs no contents for Go's module cache.
     monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
     monkeypatch.setattr("p2pmods.base.logs.may_rewrite_lines", lambda: True)
     get_command.get({}, ["example.com/a@v1.0.0"], as_json=True)

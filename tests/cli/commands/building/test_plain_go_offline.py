@@ -9,7 +9,7 @@ import trio
 
 from tests.builds.projects.samples import write_files
 from tests.cli.commands.machines import fails, succeeds
-from tests.cli.sandbox import COLOR, GREET
+from tests.cli.sandbox import COLOR, GREET, USES_NODE
 
 AUTHOR = {f"GIT_{role}_{key}": "a@example.com" for role in ("AUTHOR", "COMMITTER") for key in ("NAME", "EMAIL")}
 UNREACHABLE = {"GOPROXY": "http://127.0.0.1:9"}
@@ -59,7 +59,7 @@ async def test_get_leaves_the_module_cache_alone_in_ci_and_on_a_server(ann, proj
     await succeeds(ann, "check", cwd=project, **env)
     assert not list((ann.home / "mod").rglob("*.zip"))
     await fails(ann, "check", cwd=project)
-    await succeeds(ann, "check", cwd=project, GOPROXY="http://127.0.0.1:9/run-token")  # as under `p2pmods run`
+    await succeeds(ann, "check", cwd=project, **USES_NODE)
 
 
 async def test_other_content_in_the_module_cache_is_reported_and_stays(ann, project):

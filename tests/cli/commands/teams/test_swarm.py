@@ -32,6 +32,7 @@ class Person(User):
     def __init__(self, sandbox: Sandbox, name: str) -> None:
         env = {
             "P2PMODS_DATA": str(sandbox.home / name),
+            "GOMODCACHE": str(sandbox.home / f"{name}-mod"),
             "P2PMODS_MESH": "on",
             "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
             "P2PMODS_SWARM": f"{name}:{'5a' * 32}",
