@@ -171,14 +171,15 @@ async def set_up(office: Office, *flags: str) -> str:
     "shared", [SECRET.path, "corp.example"], ids=["shared by the team", "private only in the shell"]
 )
 @pytest.mark.parametrize("flags", [["--strict"], []])
-async def test_plain_go_gets_private_modules_through_the_node_only_in_strict_mode(
+async def test_plain_go_gets_shared_modules_through_the_node_only_in_strict_mode(
     office: Office, flags: list[str], shared: str
 ) -> None:
     await set_up(office, *flags)
     await office.create_team(shared)
+    is_via_node = bool(flags) and shared == SECRET.path
     env = {**os.environ, **office.sandbox.env, **office.shell}
     await trio.run_process(["go", "get", str(SECRET)], env=env, cwd=office.project)
-    assert json.loads((await office.run("status", "--json")).out)["held"]["modules"] == len(flags)
+    assert json.loads((await office.run("status", "--json")).out)["held"]["modules"] == int(is_via_node)
 
 
 @pytest.mark.go

@@ -18,6 +18,7 @@ from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.verdict import via_git
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -88,9 +89,7 @@ def node_route_obstacle(environ: Mapping[str, str]) -> str | None:
 
 def shared_via_git(data: Path, environ: Mapping[str, str]) -> Patterns:
     """Return the patterns that a team shares, but that `go` does not request from the node. Raises UserError."""
-    go, shared = GoSettings(environ), team_patterns(data)
-    routed = subtract_patterns(shared, Patterns(go.get("GONOPROXY") or go.get("GOPRIVATE")))
-    return subtract_patterns(shared, routed)
+    return via_git(team_patterns(data), GoSettings(environ))
 
 
 def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
