@@ -87,7 +87,8 @@ def _rows(workspace: Workspace, count: int) -> list[Row]:
         def get() -> str:
             before = os.times()
             arguments = python("-m", "p2pmods", "get", str(go_sum), "--data", str(data))
-            with Child(arguments, directory=ROOT, environ=workspace.environ(), deadline=TIMEOUT) as child:
+            environ = workspace.environ(GOPROXY=node.url)  # Otherwise `get` would also fill Go's module cache.
+            with Child(arguments, directory=ROOT, environ=environ, deadline=TIMEOUT) as child:
                 child.finish()
             after = os.times()
             spent = after.children_user + after.children_system - before.children_user - before.children_system

@@ -48,9 +48,10 @@ class BenchNode:
         return self.child.usage()
 
     def command(self, *arguments: str) -> str:
-        """Run a p2pmods command on the node's data directory, and return its output."""
+        """Run a p2pmods command on the node's data directory as a user whose `go` uses it. Return the output."""
         line = python("-m", "p2pmods", *arguments, "--data", str(self.data))
-        with Child(line, directory=ROOT, environ=self.environ, deadline=COMMAND_TIMEOUT) as child:
+        environ = {**self.environ, "GOPROXY": self.url}
+        with Child(line, directory=ROOT, environ=environ, deadline=COMMAND_TIMEOUT) as child:
             return child.finish()
 
     def status(self) -> StatusReport:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from base64 import b64decode
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -157,7 +157,7 @@ def _work_together(shells: Sequence[Shell], services: ExternalServices) -> list[
         request_in_every_way(shell, PUBLISHED)
 
     _build_by_plain_go(guest, public)
-    _sign_two_contents(second, third, services)
+    _sign_two_contents(second, third, team, services)
     services.host.stop()
     for module in (BUILT, PUBLISHED, PLAIN, MOVED):
         request_in_every_way(by_manifest, module)
@@ -186,16 +186,22 @@ def _build_by_plain_go(shell: Shell, public: Mapping[str, str]) -> None:
     _must(replace(project, variables={**project.variables, **without_node}).go("build", "./..."))
 
 
-def _sign_two_contents(second: Shell, third: Shell, services: ExternalServices) -> None:
+def _sign_two_contents(second: Shell, third: Shell, team: Sequence[Machine], services: ExternalServices) -> None:
     """Move a tag, so that two teammates sign different contents, and check that this raises an alarm.
 
-    The first machine has the old contents, the third downloads the new ones with `go`, and the second asks both.
+    The first machine has the old contents, the third's node downloads the new ones while its teammates are asleep,
+    and the second asks both.
     """
     repository = services.repositories / MOVED.path
     (repository / "library.go").write_text("package library\n\nconst Moved = true\n")
     git(repository, "commit", "-q", "-a", "-m", "change")
     git(repository, "tag", "-f", MOVED.version)
-    _must(third.go("mod", "download", str(MOVED)))
+    with ExitStack() as asleep:
+        for machine in team:
+            if machine is not third.machine:
+                asleep.enter_context(machine.host.paused())
+        _must(third.p2pmods("run", "--", "go", "mod", "download", str(MOVED)))
+    wait_until(lambda: all(_members(machine) == 3 for machine in team), DISCOVERY_TIMEOUT)
     refused = second.p2pmods("run", "--", "go", "mod", "download", str(MOVED))
     machines = [shell.machine for shell in (second, third)]
     with suppress(BenchFailed):
