@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.projects import ProjectReport, ProjectsReport, ProjectsSummary, ReplicationReport
 
 
-def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
-    """Format `p2pmods projects`."""
+def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool) -> list[str]:
+    """Format `p2pmods projects`. `needs_start` means that GOPROXY leads to a stopped node."""
     projects, replication = report["projects"], report.get("replication")
     notes = [f"This machine {text}." for text in _team_work(replication)]
     if replication is not None and replication["problem"]:
@@ -34,7 +34,7 @@ def project_lines(report: ProjectsReport, *, is_running: bool) -> list[str]:
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(advice, start_advice * (not is_running)),
+        *hint_lines(advice, start_advice * needs_start),
     ]
 
 

@@ -14,8 +14,8 @@ from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
-from p2pmods.cli.client.settings_and_store import NoStore, data_directory
-from p2pmods.cli.go.shell_route import shell_proxies
+from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
+from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_routes
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
@@ -51,8 +51,17 @@ def show(data: Path | None, *, as_json: bool) -> None:
     if as_json:
         echo_json(report)
         return
-    for line in project_lines(report, is_running=find_node(directory) is not None):
+    is_running = find_node(directory) is not None
+    for line in project_lines(report, is_running=is_running, needs_start=not is_running and _uses_node(directory)):
         echo(line)
+
+
+def _uses_node(data: Path) -> bool:
+    """Return whether this shell's GOPROXY leads to the stopped node."""
+    with suppress(UserError):
+        config = load_settings({"data": str(data)}, show_notices=False)
+        return shell_routes(config, None).of(shell_mode()).uses_node
+    return True
 
 
 @click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)

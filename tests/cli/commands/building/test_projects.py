@@ -13,7 +13,7 @@ from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import write_files
 from tests.cli.commands.machines import SECRET, TEAM
 from tests.cli.runner import is_one_error
-from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox
+from tests.cli.sandbox import COLOR, GREET, NEWER, USES_NODE, Sandbox
 from tests.polling import wait_until
 from tests.scripts import require_git
 
@@ -37,7 +37,8 @@ async def test_the_list_is_edited_while_the_node_is_stopped(home):
         assert "2 files missing" in (await sandbox.p2pmods("projects")).out
         assert (await sandbox.p2pmods("get", ".", cwd=project)).status == 0
     assert "1 of 1 project can build offline" in (await sandbox.p2pmods("status")).out
-    assert "only from a running node" in (await sandbox.p2pmods("projects")).out
+    assert "only from a running node" in (await sandbox.p2pmods("projects", **USES_NODE)).out
+    assert "hint" not in (await sandbox.p2pmods("projects")).out
     assert str(project) in (await sandbox.p2pmods("why", str(GREET))).out
     assert (await sandbox.p2pmods("projects", "remove", cwd=project)).status == 0
     assert (await sandbox.p2pmods("check", cwd=project)).status == 0
