@@ -20,7 +20,6 @@ from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, local_proxies
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.protocol.replication.needs import Need
+    from p2pmods.store.module_cache import ModuleCache
 
 _NO_ADDRESSES: Final = SelfAddresses(Address("", 0))
 
@@ -73,6 +73,9 @@ class GoRoutes:
 
     def of(self, mode: BuildMode) -> GoRoute:
         """Return the route that a build in `mode` would take now. Blocks."""
+        # This imports trio, which the help of a command must not wait for.
+        from p2pmods.store.module_cache import ModuleCache
+
         variables = {**mode.route_variables, "GOPROXY": ""}
         # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
         is_recorded = bool(mode.module_cache)

@@ -16,8 +16,7 @@ from p2pmods.cli.terminal.progress import waiting
 from p2pmods.go.gomod.module import FileKey, FileKind
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from pathlib import Path
+    from collections.abc import Mapping, Sequence
 
     from p2pmods.builds.projects.direct_files import GoRoute
     from p2pmods.cli.client.sessions import ProxySession
@@ -31,10 +30,12 @@ _OTHER_CONTENT: Final = Problem(
 )
 
 
-def add_direct_files(route: GoRoute, session: ProxySession, plan: GetPlan, prefetcher: Prefetcher) -> dict[str, str]:
+def add_direct_files(
+    route: GoRoute, session: ProxySession, plan: GetPlan, prefetcher: Prefetcher, current_sums: Sequence[GoSum]
+) -> dict[str, str]:
     """Add the direct files that `session` has served for `plan`, and return the failures by name."""
     cache = route.cache
-    files = _choose_files(route, session, plan, prefetcher.covered_sums)
+    files = _choose_files(route, session, plan, current_sums)
     failed = {str(key): str(_OTHER_CONTENT) for key, h1 in files.items() if cache.contradicts(key, h1)}
     missing = {key: h1 for key, h1 in files.items() if not cache.has(key)}
     writer = CacheWriter(cache, is_cleaning_module_cache)
@@ -55,16 +56,14 @@ def add_direct_files(route: GoRoute, session: ProxySession, plan: GetPlan, prefe
 
 
 def _choose_files(
-    route: GoRoute, session: ProxySession, plan: GetPlan, covered: Mapping[Path, GoSum]
+    route: GoRoute, session: ProxySession, plan: GetPlan, current_sums: Sequence[GoSum]
 ) -> dict[FileKey, str | None]:
-    """Return the files to add, with their hashes in the working tree's go.sum files.
+    """Return the files to add, with their hashes in the first go.sum that lists them.
 
-    A private tag may have moved, so a private version is added only if the working tree or a named module needs it.
+    A private tag may have moved, so a private version is added only if a target or `current_sums` needs it.
     """
     served, private = session.served()
-    trees = [directory.resolve() for directory in plan.directories]
-    nested = [sums for path, sums in covered.items() if any(map(path.is_relative_to, trees))]
-    own = [*plan.sums.values(), *nested]
+    own = [*plan.sums.values(), *current_sums]
     files: dict[FileKey, str | None] = {}
     for key in served:
         path = key.module.path
@@ -73,7 +72,7 @@ def _choose_files(
         h1 = next(filter(None, (sums.h1(key) for sums in own)), None)
         is_public = path not in private and not route.no_proxy.matches(path)
         # `go list -m all` reads the `.info` files of versions that go.sum omits.
-        if h1 or is_public or key in plan.files or key.kind is FileKind.INFO or (plan.named and not trees):
+        if h1 or is_public or key in plan.files or key.kind is FileKind.INFO or (plan.named and not plan.directories):
             files[key] = h1
     return files
 

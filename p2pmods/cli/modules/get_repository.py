@@ -19,7 +19,7 @@ from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.builds.projects.commits import CommitReader
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.refs import MAX_BRANCH_AGE, MAX_BRANCHES, MAX_TAGS, worth_keeping
+from p2pmods.builds.projects.refs import MAX_BRANCH_AGE, MAX_BRANCHES, MAX_TAGS, next_to_merge, worth_keeping
 from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.repository_needs import MAX_MODULES, MAX_REST
 from p2pmods.builds.projects.required_files import no_project_error
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.refs import Ref
     from p2pmods.builds.projects.source_trees import FoundModules
     from p2pmods.cli.modules.get_with_go import Prefetcher
+    from p2pmods.go.gomod.h1 import GoSum
 
 LIMITS: Final = ProjectLimits()
 MAX_NAMED: Final = 10  # Names in one line, and lines about what was not covered. --json lists everything.
@@ -43,11 +44,15 @@ MAX_NAMED: Final = 10  # Names in one line, and lines about what was not covered
 
 @dataclass(slots=True)
 class Coverage:
-    """The `directories` of the modules and the `refs` that were covered, and the reason for each one that was not."""
+    """The `directories` of the modules and the `refs` that were covered, and the reason for each one that was not.
+
+    `current_sums` are the go.sum files of the working tree, and of the fetched upstream of the current branch.
+    """
 
     directories: list[str] = field(default_factory=list)
     refs: list[str] = field(default_factory=list)
     omitted: dict[str, str] = field(default_factory=dict)
+    current_sums: list[GoSum] = field(default_factory=list)
 
     def print_covered(self) -> None:
         if self.directories and (len(self.directories) > 1 or self.refs or self.omitted):
@@ -83,6 +88,7 @@ class RepositoryGet:
         self._prefetcher = prefetcher
         self._coverage = coverage
         self._problems: dict[int, str] = {}  # for each distinct state of a module; "" if it is covered
+        self._is_current = True  # whether the go.sum files that are being covered belong in `current_sums`
         self._files_before, self._bytes_before = prefetcher.downloaded()
 
     def run(self, *, has_branches: bool) -> dict[str, str]:
@@ -117,10 +123,12 @@ class RepositoryGet:
         current = next((ref for ref in refs if ref.is_current), None)
         # A course is often taught long after it was written, so age counts from its own last commit.
         chosen = worth_keeping(refs, now=min(time.time(), current.at) if current else time.time())
+        incoming = [ref.target for ref in next_to_merge(refs)[:1]]
         below = self._directory.relative_to(reader.repository.top)
         with scratch_directory("commit") as scratch:
             copy = CommitCopy(reader, scratch.resolve())
             for ref in chosen:
+                self._is_current = ref.target in incoming
                 problems = self._cover_commit(copy, ref, copy.top / below)
                 new = {name: text for name, text in problems.items() if text and text != in_working_tree.get(name)}
                 self._coverage.omitted |= {f"{name} on {ref.short_name}": text for name, text in new.items()}
@@ -159,7 +167,10 @@ class RepositoryGet:
         state = hash((name, frozenset(imports), *(tuple(read_bounded(path, MAX_GO_MOD).split()) for path in inputs)))
         if state not in self._problems:
             self._check_limits()
-            self._problems[state] = self._prefetcher.cover(plan_module(file, work), work)
+            plan = plan_module(file, work)
+            if self._is_current:
+                self._coverage.current_sums += plan.sums.values()
+            self._problems[state] = self._prefetcher.cover(plan, work)
         return self._problems[state]
 
     def _check_limits(self) -> None:

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.sessions import FailedDownload, SessionReport
     from p2pmods.cli.client.sessions import ProxySession
-    from p2pmods.go.gomod.h1 import GoSum
 
 _LOCAL_SOURCES: Final = (SourceKind.STORE, SourceKind.MODULE_CACHE)
 _REQUIRED_SUFFIXES: Final = (".mod", ".zip")
@@ -44,7 +43,6 @@ class Prefetcher:
     """Carries out plans in one session. Every toolchain that they need is also downloaded for `platforms`."""
 
     def __init__(self, session: ProxySession, scratch: Path, platforms: Sequence[LocalGo] = ()) -> None:
-        self.covered_sums: dict[Path, GoSum] = {}  # the go.sum files of the plans given to `cover`
         self._session = session
         self._scratch = scratch
         self._platforms = platforms
@@ -61,7 +59,6 @@ class Prefetcher:
 
     def cover(self, plan: GetPlan, work: Path | None) -> str:
         """Download everything for the one module in `plan`. Return why `go` would still fail offline, or ""."""
-        self.covered_sums |= plan.sums
         failed = self._download(plan)
         problems = [f"{name}: {reason}" for name, reason in failed.items()]
         if plan.projects and self._go is not None:

@@ -118,6 +118,16 @@ async def test_exercises_and_solutions_work_offline(course, first):
     await course.assert_works_offline(*(f"{step} && {HANDOUT}" for step in steps))
 
 
+async def test_go_gets_the_private_versions_of_the_fetched_upstream_but_not_of_other_branches(course, home):
+    for name, ref in (("log", "remotes/origin/main"), ("router", "heads/other"), ("db", "heads/main")):
+        await course.module(".", name, then=f"go mod tidy && {COMMIT} && git update-ref refs/{ref} HEAD")
+    await course.get(
+        GOMODCACHE=str(home / "own"), GOPRIVATE="example.com", GONOPROXY="none", GOPROXY=course.sandbox.upstream.url
+    )
+    assert course.downloaded() == {"log", "router", "db"}
+    assert {path.parts[-3] for path in (home / "own").rglob("*.zip")} == {"log", "db"}
+
+
 async def test_files_in_the_module_cache_get_their_records(course, home):
     await course.module(".", "web")
     await course.sh(HANDOUT, GOPATH=str(home / "go"))

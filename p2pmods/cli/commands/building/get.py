@@ -232,7 +232,8 @@ def fetch_targets(
             if is_for_go and not is_ci_job():
                 routes = shell_routes(load_settings(flags, show_notices=False), node)
                 if routes.is_workstation:
-                    failed = add_direct_files(routes.of(shell_mode()), session, plan, prefetcher) | failed
+                    route = routes.of(shell_mode())
+                    failed = add_direct_files(route, session, plan, prefetcher, coverage.current_sums) | failed
         yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage)
         if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.
             coverage.print_omitted()
