@@ -9,6 +9,9 @@ from p2pmods.base.errors import UserError, printable, problem_of
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.installer.go.goprivate import shared_via_git, team_patterns
+from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, failed
 
 if TYPE_CHECKING:
@@ -21,14 +24,21 @@ if TYPE_CHECKING:
 def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
     """Check that `go` is set up for the teams' private modules. Yield nothing if no team shares any."""
     try:
-        patterns = printable(str(team_patterns(data)), 300)
+        shared = team_patterns(data)
         direct = printable(str(shared_via_git(data, os.environ)), 300)
     except UserError as error:
         yield failed("team", problem_of(error), "join your teams again")
         return
+    patterns = printable(str(shared), 300)
     if not patterns or go.get("off"):
         return
-    if go["uses_node"] and direct:
+    if go["uses_node"] and not go["strict"] and (exposed := _treated_as_public(shared)):
+        text = f"GOPRIVATE does not cover {exposed}, so `go` can send those paths to public servers"
+        if os.environ.get("GOPRIVATE"):
+            yield failed("private", text, f"add {exposed} to the GOPRIVATE variable in your shell")
+        else:
+            yield failed("private", text, f"run `{suggest('team setup')}`")
+    elif go["uses_node"] and direct:
         yield passed("private", f"`go` downloads {direct} from your Git host, and the team keeps copies")
     elif go["uses_node"]:
         yield passed("private", f"`go` requests {patterns} from the node")
@@ -37,3 +47,13 @@ def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
     else:
         text = f"`go` does not get {patterns} from teammates, because it does not use the node"
         yield failed("private", text, f"run `{suggest('team setup')}`")
+
+
+def _treated_as_public(shared: Patterns) -> str:
+    """Return the `shared` patterns that neither GOPRIVATE nor GONOSUMDB covers, ready to print.
+
+    GONOPROXY may omit private paths on purpose, so that they come from a corporate proxy.
+    """
+    go = GoSettings(os.environ)
+    private = Patterns(f"{go.get('GOPRIVATE')},{go.get('GONOSUMDB')}")
+    return printable(str(subtract_patterns(shared, private)), 300)

@@ -23,8 +23,8 @@ INVITE = format_invite(TEAM)
 LIB = "git.corp.example/lib"
 
 
-async def private_checks(user):
-    checks = json.loads((await user.run("doctor", "--json")).out)["checks"]
+async def private_checks(user, **environ):
+    checks = json.loads((await user.run("doctor", "--json", **environ)).out)["checks"]
     return [check for check in checks if check["name"] == "private"]
 
 
@@ -107,6 +107,18 @@ async def test_doctor_recommends_the_git_route_for_replaced_and_nested_modules(m
     expected = [f"{ann.home / kind} has {kind}" for kind in ("replaced", "nested")]
     assert [text.partition(" private modules")[0] for text in advised] == expected
     await ann.set_up("team", "setup", "--private-via", "git")
+    assert [check["severity"] for check in await private_checks(ann)] == ["passed"]
+
+
+async def test_doctor_reports_a_goprivate_that_has_lost_the_teams_paths(machine):
+    ann = machine()
+    await ann.set_up("join", INVITE, "--private-via", "git")
+    (exported,) = await private_checks(ann, GOPRIVATE="mine.example")
+    assert exported["cure"] == "add git.corp.example to the GOPRIVATE variable in your shell"
+    await ann.go_env("-w", "GOPRIVATE=mine.example")
+    (overwritten,) = await private_checks(ann)
+    assert "team setup" in overwritten["cure"]
+    await ann.set_up("team", "setup")
     assert [check["severity"] for check in await private_checks(ann)] == ["passed"]
 
 
