@@ -178,7 +178,7 @@ def route_texts(report: StatusReport, *details: str) -> list[str]:
 
 def git_outage_rows(report: StatusReport) -> list[tuple[str, str]]:
     """Return the row on an outage of the Git host. It is always shown, because the node cannot see one begin."""
-    advice = git_outage_advice(report["go"])
+    advice = git_outage_advice(report)
     return [("If Git is down", advice)] if advice else []
 
 

@@ -257,7 +257,7 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
     }
     text = "the upstream is unreachable, so only cached modules and those of peers are available"
     advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
-    if meanwhile := git_outage_advice(report["go"]):
+    if meanwhile := git_outage_advice(report):
         advice += f". Meanwhile, {meanwhile}"
     if host := next((host for host in failing if host.get("code") in hints), None):
         yield failed("upstream", f"{host['host']}: {host['reason']}", hints[host["code"]])

@@ -89,10 +89,14 @@ def shared_patterns(report: StatusReport) -> Patterns:
     return join_patterns(*(Patterns(team.get("patterns") or "") for team in teams(report.get("swarms", []))))
 
 
-def git_outage_advice(go: GoReport) -> str:
+def git_outage_advice(report: StatusReport) -> str:
     """Say what works without the Git host, or return "" unless only private modules bypass the node."""
+    go = report["go"]
     if not (go["uses_node"] and go.get("via_git")):
         return ""
+    projects = report.get("projects")
+    if projects and projects["replication"] is None:  # The node is stopped, or `replicate` is off.
+        return f"modules that are not in Go's module cache need `{suggest('run -- go ...')}`"
     return f"builds of fetched commits work with plain `go`; everything else needs `{suggest('run -- go ...')}`"
 
 

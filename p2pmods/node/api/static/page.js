@@ -245,7 +245,11 @@ function drawSwarms() {
     ...teamNotes(teamReports.find((team) => team.name === name) ?? { invites: [] }),
   ]);
   if (status.go.uses_node && status.go.via_git) {
-    const advice = `builds of fetched commits work with plain \`go\`; everything else needs \`${hint("run -- go ...")}\``;
+    const cases =
+      status.projects?.replication === null
+        ? "modules that are not in Go's module cache need"
+        : "builds of fetched commits work with plain `go`; everything else needs";
+    const advice = `${cases} \`${hint("run -- go ...")}\``;
     const note = el("span", withCode(`If Git is down, ${advice}`));
     rows.push(["Private route", `via Git for ${status.go.via_git.replaceAll(",", ", ")}`, note]);
   } else if (status.go.uses_node && teams().some((team) => team.patterns)) rows.push(["Private route", "via the node"]);

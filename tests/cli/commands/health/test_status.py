@@ -265,3 +265,12 @@ def test_either_private_route_is_healthy_and_explained(tmp_path, gonoproxy: str,
     assert ("via the node" in text) == (via_git != "corp.example")
     outage = running(go=go, upstream={"state": "offline"})["verdict"]["attention"][0]
     assert ("fetched commits" in outage["hint"]) == bool(via_git)
+
+
+def test_fetched_commits_are_not_promised_if_nothing_fills_the_module_cache(tmp_path) -> None:
+    settings = GoSettings({"GOENV": "off", "GOPROXY": API, "GOPRIVATE": "corp.example"})
+    counts = dict.fromkeys(("count", "ready", "announced", "partial", "single"), 0)
+    projects = {**counts, "min_copies": None, "min_online": None, "replication": None}
+    text = "\n".join(summary(running(go=go_status(tmp_path, settings, running()), projects=projects)))
+    assert "run -- go" in text
+    assert "fetched commits" not in text
