@@ -35,7 +35,7 @@ class SetupRecord:
     None. `upstream` is the GOPROXY that was effective, without this node. `token` is the path token that `setup
     --strict` creates.
 
-    `private_via` is None until the user chooses a route or strict mode begins. A strict setup without it is from an
+    `private_via` is None until the user or a setup has decided on a route. A strict setup without it is from an
     earlier release, and also sends the private paths that no team shares to the node.
     """
 

@@ -171,11 +171,20 @@ def _new_record(machine: Machine, state: GoState, goal: Goal, *, is_strict: bool
     earlier = old.team_patterns if old else str(state.added_patterns)
     token = (old.token if old else None) or new_strict_token()
     route = machine.private_via
-    if route is None and is_strict and not (old and old.strict):
-        route = PrivateVia.NODE
+    if route is None and not (old and old.strict):
+        route = _implied_route(machine, goal, is_strict=is_strict)
     is_for_teams = not _is_strict_by_choice(state, goal)
     record = SetupRecord(url, f"{url}/{token}", before, upstream, token, earlier, is_for_teams, route)
     return record if is_strict else _with_fallback(machine, record, old)
+
+
+def _implied_route(machine: Machine, goal: Goal, *, is_strict: bool) -> PrivateVia | None:
+    """Return the route to remember for a user who has chosen none, so that a later repair does not change it."""
+    if is_strict:
+        return PrivateVia.NODE
+    if goal is Goal.SET_UP and machine.teams.patterns() and node_route_obstacle(os.environ) is not None:
+        return PrivateVia.GIT
+    return None
 
 
 def _with_fallback(machine: Machine, record: SetupRecord, old: SetupRecord | None) -> SetupRecord:

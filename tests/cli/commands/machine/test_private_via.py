@@ -54,6 +54,15 @@ async def test_the_node_route_is_refused_if_it_would_have_no_effect(machine):
     assert ann.files() == before
 
 
+async def test_a_machine_that_had_to_take_the_git_route_stays_on_it(machine):
+    ann = machine()
+    await ann.go_env("-w", "GONOPROXY=mine.example")
+    await ann.set_up("join", INVITE)
+    await ann.go_env("-u", "GONOPROXY")
+    await ann.set_up("team", "setup")
+    assert await direct_patterns(ann) == {"git.corp.example"}
+
+
 async def test_only_patterns_without_a_shared_path_keep_going_to_git(machine):
     ann = machine()
     await ann.go_env("-w", "GOPRIVATE=saved.example,*.corp.example/a,git.corp.example/b")
