@@ -6,8 +6,8 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.direct_files import GoRoutes
-from p2pmods.go.gocmd.build_mode import BuildMode, local_proxies
+from p2pmods.builds.projects.direct_files import GoRoute, GoRoutes
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode, local_proxies
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.verdict import is_server
 
@@ -39,3 +39,9 @@ def shell_routes(config: Config, node: RunningNode | None) -> GoRoutes:
         return routes
     status = node.get("status")  # It may have been started with other settings than this command has.
     return replace(routes, is_server=is_server(status) or bool(status["mesh"].get("seed")))
+
+
+def shell_route(routes: GoRoutes, *, is_running: bool) -> GoRoute:
+    """Return this shell's route as long as the node stays as it is. `go` gets nothing from a stopped one."""
+    mode = shell_mode()
+    return routes.of(mode if is_running or mode.proxies == WRAPPER_PROXY else replace(mode, proxies="off"))

@@ -29,13 +29,17 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
     is_missing = any(item["missing"] > item.get("refused", 0) for item in readable)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
-    start_advice = f"`go` gets these modules only from a running node; start it with `{suggest('start')}`"
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(advice, start_advice * needs_start),
+        *hint_lines(advice, start_advice() * needs_start),
     ]
+
+
+def start_advice() -> str:
+    """Return the hint for modules that only a stopped node has."""
+    return f"`go` gets these modules only from a running node; start it with `{suggest('start')}`"
 
 
 def _readiness(project: ProjectReport) -> str:

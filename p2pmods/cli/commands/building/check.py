@@ -40,10 +40,11 @@ from p2pmods.cli.client.settings_and_store import data_directory, load_settings
 from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
-from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_routes
+from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_route, shell_routes
 from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
+from p2pmods.cli.report.projects import start_advice
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, first_few, hint_lines, plural, table, warn
@@ -174,6 +175,10 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         holders = {node for nodes in (verdict.holders or {}).values() for node in nodes}
         for line in format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders)):
             echo(line)
+        if verdict.builds and routes.is_workstation and find_node(data_dir) is None:
+            stopped = shell_route(routes, is_running=False)
+            if any(stopped.lacks(Need(str(key))) for key in verdict.required.all):
+                echo(f"hint: {start_advice()}")
     return EXIT_READY if verdict.builds else EXIT_NOT_READY
 
 

@@ -190,7 +190,7 @@ def fetch_targets(
     prints what was not covered. With `is_for_go`, the files that `go` would not request from the node also go into
     Go's module cache, except in CI and on a server.
     """
-    from p2pmods.cli.go.shell_route import shell_mode, shell_routes
+    from p2pmods.cli.go.shell_route import shell_route, shell_routes
     from p2pmods.cli.modules.get_direct import add_direct_files
     from p2pmods.cli.modules.get_repository import Coverage, RepositoryGet
     from p2pmods.cli.modules.get_with_go import Prefetcher
@@ -232,7 +232,7 @@ def fetch_targets(
             if is_for_go and not is_ci_job():
                 routes = shell_routes(load_settings(flags, show_notices=False), node)
                 if routes.is_workstation:
-                    route = routes.of(shell_mode())
+                    route = shell_route(routes, is_running=node.outlives_command)
                     failed = add_direct_files(route, session, plan, prefetcher, coverage.current_sums) | failed
         yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage)
         if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.

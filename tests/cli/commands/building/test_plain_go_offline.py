@@ -76,3 +76,11 @@ async def test_the_temporary_cache_of_an_earlier_build_does_not_count(ann, proje
     await succeeds(ann, "run", "--offline", "--fresh", "--", "go", "build", cwd=project)
     assert " ready " in await succeeds(ann, "projects")
     await succeeds(ann, "check", cwd=project)
+
+
+async def test_get_does_not_rely_on_a_stopped_node(ann, project):
+    ann.goenv.write_text(f"GOPROXY=http://{ann.env['P2PMODS_LISTEN']}\n")
+    await succeeds(ann, "get", ".", cwd=project)
+    assert "hint" not in await succeeds(ann, "check", cwd=project)
+    await shell(ann, "go build; go clean -modcache", project)
+    assert "only from a running node" in await succeeds(ann, "check", cwd=project)

@@ -110,7 +110,8 @@ async def test_only_the_module_cache_counts_where_go_bypasses_the_node(machine, 
     env = ann.env | {"GOMODCACHE": str(cache), "P2PMODS_MESH": "off"}
     uses_node = f"GOPROXY=http://{env['P2PMODS_LISTEN']}\n"
     ann.goenv.write_text(uses_node)
-    assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
+    with sandbox.node(**env):
+        assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
     assert not list(cache.rglob("*.zip"))
     ann.goenv.write_text(f"{uses_node}GOPRIVATE={COLOR.path}\nGONOPROXY=p2pmods\n")
     assert (await readiness(sandbox, project, **env))[0] == [True] * 3
