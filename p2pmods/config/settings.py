@@ -231,7 +231,8 @@ class Config:
         "a directory path or off",
         option=Flag("--module-cache", "DIR", "Read Go's module cache from DIR, or 'off'.", "your GOMODCACHE"),
         unset="`go env GOMODCACHE`",
-        meaning="The node also serves modules from Go's module cache in this directory, and never writes to it. With "
+        meaning="The node also serves modules from Go's module cache in this directory, and adds the "
+        "[private modules of your projects](../offline.md#gos-module-cache) to it. With "
         "`off`, the node ignores Go's module cache.",
     )
     gopath: Path | None = setting(  # None means unknown.
