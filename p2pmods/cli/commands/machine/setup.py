@@ -112,8 +112,10 @@ def setup_warnings(done: Difference) -> Iterator[str]:
     config = done.machine.config
     yield from override_warnings(team_paths(config.data).private_patterns(), os.environ)
     direct = shared_via_git(config.data, os.environ)
-    if direct and done.machine.private_via is not PrivateVia.GIT and node_route_obstacle(os.environ) is None:
-        if done.is_strict and done.machine.node_lacks("commands"):
+    if direct and done.machine.private_via is not PrivateVia.GIT:
+        if (obstacle := node_route_obstacle(os.environ)) is not None:
+            yield f"`go` downloads {direct} from your Git host, because {obstacle}."
+        elif done.is_strict and done.machine.node_lacks("commands"):
             yield (
                 "warning: the running node is too old to serve private modules to the `go` command\n"
                 f"hint: restart the node, then run `{suggest('team setup')}`"
