@@ -17,6 +17,7 @@ from simulations.lab.day.company import (
     SELF_HOSTED_HTTPS,
     SSH_ROUTES,
     UNLISTED,
+    Via,
 )
 from simulations.lab.day.library import Library
 from simulations.lab.day.toolchain import PROXY_URL
@@ -203,15 +204,18 @@ class Mishaps:
 
     def stop_node(self, route: str) -> None:
         """Add a private and a public module while the node is stopped, and nothing can start it on demand."""
-        member, library = self._site.twinned, self._library(route)
-        project = self._day.project("stopped", library.path)
+        member = self._site.twinned
+        paths = self._library(route).path, self._rng.choice(self._catalog.libraries).path
+        project = self._day.project("stopped", *paths)
+        jobs = [Job(project, f"go get {path}@latest", case=Case.STOPPED_NODE) for path in paths]
         self._day.note(member.name, "p2pmods stop")
         member.p2pmods("stop")
-        for path in (library.path, self._rng.choice(self._catalog.libraries).path):
-            self._run(Job(project, f"go get {path}@latest", case=Case.STOPPED_NODE))
+        self._run_shuffled(jobs)
         self._day.note(member.name, "p2pmods start")
         member.p2pmods("start")
         self._day.expect_reconnect()
+        if self._site.via[member] is Via.NODE:  # The public module is still missing.
+            self._run(Job(project, jobs[-1].line))
         self._finished.append(project)
 
     def override_goproxy(self, route: str) -> None:
