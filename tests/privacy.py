@@ -30,6 +30,9 @@ class FixedPrivacy:
 
     is_newly_unchecked = is_unchecked
 
+    def reveal_recorded(self, paths, has_record) -> None:
+        pass
+
     def upstream(self):
         return self._steps
 

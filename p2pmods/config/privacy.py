@@ -19,7 +19,8 @@ stop its public downloads. A later GONOPROXY that leaves a path out lets it reac
 One command's patterns must not fail another. While the node serves a command whose patterns it knows, only those
 patterns and the node's own decide whether the request is forwarded, as `go` alone would send it. What the node does
 on its own initiative, namely asking peers and looking up checksums, still respects the other commands' patterns,
-except those such as `*`. Nor does GONOSUMDB=* hide a module that is verified, or that a proxy has served as public.
+except those such as `*`. Nor does GONOSUMDB=* hide a module that is verified, that `go` has a checksum record of,
+or that a proxy has served as public.
 
 GOSUMDB=off makes no path private, but *unchecked*: it is kept from the checksum database, and from peers, which
 would look it up. That applies to the work for a command or a project that has the setting, and to all other work
@@ -347,6 +348,18 @@ class Privacy:
         """Record that a proxy has served a file of `path` for the request that the calling task handles."""
         if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
             self._record_public(path)
+
+    def reveal_recorded(self, paths: Iterable[str], has_record: Callable[[str], bool]) -> None:
+        """Stop an earlier GONOSUMDB=* from hiding those of `paths` that have a record of the checksum database.
+
+        `go` saves such records when it downloads without the node. Blocks if `has_record` does.
+        """
+        if not self._has_broad_patterns():
+            return
+        for path in paths:
+            is_hidden_by_commands = not self._hides((), path) and not self.may_ask_sumdb(path)
+            if is_hidden_by_commands and has_record(path):
+                self._record_public(path)
 
     def set_shared(self, shared: SharedPaths) -> None:
         """Replace the shared paths. Blocks.

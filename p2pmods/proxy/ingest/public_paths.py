@@ -63,6 +63,7 @@ class PublicPaths:
         changed = [self._changed_mods.pop() for _ in range(len(self._changed_mods))]
         try:
             paths = self._store.file_rows.unproven_in_module_cache()
+            self._privacy.reveal_recorded(paths, self._has_record)
             candidates = set(filter(self._privacy.may_ask_sumdb, paths))
             unknown = {path for path in candidates - self.public if not (paths[path] or self._has_record(path))}
             unchecked = self._privacy.unchecked.all()

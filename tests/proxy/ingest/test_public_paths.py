@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from p2pmods.config.privacy import FILE_NAME
+from p2pmods.config.private_lists import lists_from_go_env
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.proxy.ingest.limits import ProofLimits
@@ -66,6 +69,19 @@ async def test_evidence_spreads_through_the_go_mod_files_of_verified_modules(wor
         await wait_until(lambda: verified(node) == {WIDGET, LIBRARY, DEEP})
         await node.wait_proven()
     assert world.request_count("secret") == 0
+
+
+async def test_a_record_of_go_lifts_only_the_broad_patterns_of_earlier_commands(world, cache):
+    async with world.node() as node:
+        saved = node.node.store.data / FILE_NAME
+    write_private_json(saved, [lists_from_go_env({"GONOSUMDB": pattern}).to_json() for pattern in ("*", DEEP.path)])
+    for module in (WIDGET, DEEP):
+        write(world, f"sumdb/{world.log.name}/lookup/{module.path}@v0.1.0", b"")
+    async with world.node(module_cache=cache) as node:
+        await wait_until(lambda: WIDGET in verified(node))
+        await wait_read(node)
+        assert verified(node) == {WIDGET}
+    assert world.request_count("secret") == world.request_count("deep") == 0
 
 
 @pytest.mark.limits(proofs=ProofLimits(poll_interval=3600))
