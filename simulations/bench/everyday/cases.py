@@ -17,8 +17,9 @@ NEW_TAG: Final = "v1.1.0"  # It is pushed after a case's `preparation`.
 
 
 class Teammate(Enum):
-    """The state of a teammate that has already run the command."""
+    """The state of a teammate. Unless it is idle, it has already run the command."""
 
+    IDLE = auto()
     HEALTHY = auto()
     WEAK_WIFI = auto()
     LID_CLOSED = auto()
@@ -51,7 +52,10 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """Commands that run in sequence on a new laptop, after the unmeasured command `preparation`."""
+    """Commands that run in sequence on a new laptop, after the unmeasured command `preparation`.
+
+    With `until_quiet`, the background work after the last command is measured too.
+    """
 
     workload: Workload
     steps: tuple[Step, ...]
@@ -59,6 +63,8 @@ class Case:
     mbit: int = 100
     teammate: Teammate | None = None
     preparation: str = ""
+    until_quiet: bool = False
+    requests_per_minute: int = 0  # What each upstream host allows a machine, or 0 for no limit.
 
 
 _GIN: Final = "github.com/gin-gonic/gin"
@@ -86,6 +92,7 @@ _COLD_COMMANDS: Final = {
     ),
 }
 _BUILD: Final = Case(_CADDY, (Step("go build -n ./cmd/caddy"),), 50, 500)
+_LOAD: Final = replace(_BUILD, steps=(Step("go list -deps ./cmd/caddy", Allowance(1.2)),))
 _GET_OLD_TAG: Final = f"go get {PRIVATE_MODULE}@{OLD_TAG}"
 _LIST_UPDATES: Final = Step("go list -m -u all", Allowance(extra=0.7))
 _ONE_SECOND: Final = Allowance(extra=1)
@@ -125,4 +132,16 @@ CASES: Final = {
     "build-20": replace(_BUILD, round_trip=20),
     "build-team": replace(_BUILD, teammate=Teammate.HEALTHY),
     "download": replace(_BUILD, steps=(Step("go mod download"),)),
+    "load": _LOAD,
+    "load-team": replace(_LOAD, teammate=Teammate.IDLE),
+    "quiet": replace(_LOAD, until_quiet=True),
+    "quiet-team": replace(_LOAD, teammate=Teammate.IDLE, until_quiet=True),
+    "rate-limit": Case(
+        _CADDY,
+        (Step(f"go get {_MUX}", _ONE_SECOND, is_in_empty_module=True),),
+        50,
+        mbit=500,
+        preparation="go list -deps . && sleep 15",
+        requests_per_minute=200,
+    ),
 }

@@ -25,6 +25,12 @@ _FIGURES: Final = {  # Maps a field of Sample to its heading, divisor and decima
     "go_cpu": ("go CPU s", 1, 2),
     "node_cpu": ("node CPU s", 1, 2),
 }
+_BACKGROUND_FIGURES: Final = {
+    "total_requests": "requests until quiet",
+    "peak_requests": "most in 10 s afterward",
+    "until_ready": "s until ready",
+    "until_copied": "s until on every machine",
+}
 _MAX_EXAMPLES: Final = 3
 
 
@@ -41,6 +47,11 @@ class Sample:
     connections: int
     not_found: frozenset[str]
     lines: frozenset[str]
+    # These cover the background work, and are measured only in a case that lasts `until_quiet`.
+    total_requests: float = 0
+    peak_requests: float = 0
+    until_ready: float = 0
+    until_copied: float = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,13 +106,14 @@ class Result:
         return sorted(node - alone)
 
     def as_json(self) -> dict[str, object]:
+        figures = [*_FIGURES, *(_BACKGROUND_FIGURES if self.case.until_quiet else ())]
         return {
             "case": self.name,
             "command": self.step.command,
             "round_trip_ms": self.case.round_trip,
             "mbit": self.case.mbit,
             "sides": {
-                side: {figure: [getattr(sample, figure) for sample in samples] for figure in _FIGURES}
+                side: {figure: [getattr(sample, figure) for sample in samples] for figure in figures}
                 for side, samples in self.samples.items()
             },
             "target": str(self.step.target) if self.step.target else None,
@@ -123,7 +135,17 @@ def format_results(results: Sequence[Result]) -> str:
         for result in results
         if (paths := result.extra_not_found)
     ]
-    return "\n".join([align(verdicts), "", align(costs), "", *remarks])
+    return "\n".join([align(verdicts), "", align(costs), "", *_background_table(results), *remarks])
+
+
+def _background_table(results: Sequence[Result]) -> list[str]:
+    rows = [
+        [result.name, side, *(f"{result.median(side, figure):.0f}" for figure in _BACKGROUND_FIGURES)]
+        for result in results
+        for side in result.samples
+        if result.case.until_quiet and side != ALONE
+    ]
+    return [align([["case", "side", *_BACKGROUND_FIGURES.values()], *rows]), ""] if rows else []
 
 
 def _verdict_cells(result: Result) -> list[str]:

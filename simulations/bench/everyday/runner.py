@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import sys
 import time
+from bisect import bisect_left
 from contextlib import ExitStack
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.installer.service.log_file import LOG_FILE
@@ -30,6 +33,9 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Proxy, Workspace
 
 _SETTLE_TIMEOUT: Final = 120.0
+_BACKGROUND_TIMEOUT: Final = 600.0
+_QUIET_DURATION: Final = 10.0  # Seconds without an upstream request after which the background work is over.
+_PEAK_WINDOW: Final = 10.0
 _IDLE_INTERVAL: Final = 1.0  # Seconds for which a node must be idle. This outlasts its warm-up.
 _MAX_IDLE_CPU: Final = 0.05  # CPU seconds in that interval.
 
@@ -77,7 +83,7 @@ def _run_case(site: Site, case: Case, *, has_node: bool) -> list[Sample]:
     nodes = _set_up_team(site, case) if has_node else []
     if case.preparation:
         site.laptop.shell(case.preparation, site.laptop.module(is_empty=False))
-    if nodes:
+    if nodes and not case.requests_per_minute:  # With a limit, the background work is what the case measures.
         wait_until(lambda: _are_idle(nodes), _SETTLE_TIMEOUT, interval=0)
     site.push_tag(NEW_TAG)
     with ExitStack() as stack:
@@ -85,7 +91,10 @@ def _run_case(site: Site, case: Case, *, has_node: bool) -> list[Sample]:
             site.weaken_teammates_wifi()
         elif case.teammate is Teammate.LID_CLOSED:
             stack.enter_context(site.teammates_lid_closed())
-        return [_measure(site, step) for step in case.steps]
+        samples = [_measure(site, step) for step in case.steps]
+        if nodes and case.until_quiet:
+            samples[-1] = _with_background_work(samples[-1], site, len(nodes))
+        return samples
 
 
 def _set_up_team(site: Site, case: Case) -> list[Laptop]:
@@ -95,7 +104,7 @@ def _set_up_team(site: Site, case: Case) -> list[Laptop]:
         return [site.laptop]
     site.teammate.p2pmods("join", invite, "--yes")
     wait_until(lambda: bool(site.laptop.teammates()), _SETTLE_TIMEOUT)
-    for step in case.steps:
+    for step in () if case.teammate is Teammate.IDLE else case.steps:
         site.teammate.shell(step.command, site.teammate.module(is_empty=step.is_in_empty_module))
     return [site.laptop, site.teammate]
 
@@ -124,6 +133,31 @@ def _measure(site: Site, step: Step) -> Sample:
         not_found=frozenset(event.path for event in events if event.status == "404"),
         lines=frozenset(sys.intern(f"{name}: {line}") for name, text in texts.items() for line in text.splitlines()),
     )
+
+
+def _with_background_work(sample: Sample, site: Site, machines: int) -> Sample:
+    """Wait until the project is complete on all `machines` and the upstream is quiet. Add the figures to `sample`."""
+    start = time.time()
+    wait_until(lambda: _copies(site) > 0, _BACKGROUND_TIMEOUT, interval=2)
+    until_ready = time.time() - start
+    wait_until(lambda: _copies(site) == machines, _BACKGROUND_TIMEOUT, interval=2)
+    until_copied = time.time() - start
+    wait_until(lambda: time.time() > site.request_log.stat().st_mtime + _QUIET_DURATION, _BACKGROUND_TIMEOUT)
+    times = sorted(event.time for event in read_events(site.request_log) if event.is_request and event.time > start)
+    peak = max((bisect_left(times, at + _PEAK_WINDOW) - index for index, at in enumerate(times)), default=0)
+    total = sample.requests + len(times)
+    return replace(
+        sample, total_requests=total, peak_requests=peak, until_ready=until_ready, until_copied=until_copied
+    )
+
+
+def _copies(site: Site) -> int:
+    """Return how many machines have the laptop's project, or 0 unless it is ready there."""
+    projects = json.loads(site.laptop.p2pmods("projects", "--json"))["projects"]
+    if not projects or projects[0]["missing"]:
+        return 0
+    copies = projects[0]["copies"]
+    return int(copies["total"]) if copies else 1
 
 
 def _counters(site: Site) -> dict[str, float]:

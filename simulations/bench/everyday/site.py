@@ -131,6 +131,7 @@ def open_site(workspace: Workspace, case: Case, mirror: Path, checkout: Path | N
         git_host, log = GitHost(disk / "repositories"), disk / "requests.log"
         files = {"dir": mirror / "modules", "git": git_host.root, "tls": certificate(workspace), "log": log}
         flags = [f"-{flag}={path}" for flag, path in files.items()]
+        flags.append(f"-per-minute={case.requests_per_minute}")
         stack.enter_context(running_tool(workspace, lab.upstream, "gomodserver", "-listen=:443", *flags))
         laptop, teammate = (
             Laptop(host, disk / name, workspace.go, environ, checkout or ROOT)

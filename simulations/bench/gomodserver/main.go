@@ -10,7 +10,7 @@
 // host that has a directory there is served from its Git repositories.
 //
 // With -ignore-ranges, it answers a range request with the whole file. With -redirect, it redirects each request for a
-// zip to a second port, as a proxy with separate storage does.
+// zip to a second port, as a proxy with separate storage does. With -per-minute N, it has a rateLimit.
 package main
 
 import (
@@ -36,6 +36,7 @@ func main() {
 	gitDir := flag.String("git", "", "directory with the repositories HOST/OWNER/NAME")
 	ignoreRanges := flag.Bool("ignore-ranges", false, "ignore the Range header")
 	redirect := flag.Bool("redirect", false, "serve zips from a second port")
+	perMinute := flag.Int("per-minute", 0, "requests that each client may send to each host in a minute")
 	flag.Parse()
 	requests, err := os.OpenFile(*logFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -71,7 +72,7 @@ func main() {
 		}
 		files.ServeHTTP(answer, asked)
 	})
-	server := requestLog{requests}.server(handler)
+	server := requestLog{requests}.server(limited(handler, *perMinute))
 	go server.Serve(storage)
 	log.Fatal(server.Serve(listener))
 }
