@@ -8,8 +8,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-import trio
-
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.builds.sessions.session import SessionRegistry
@@ -26,7 +24,6 @@ from p2pmods.node.swarm_runner import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.proxy.alarms.raising import Alarms, UnprovenDeliveries
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.store.trust.manifest import Signers
 
@@ -76,7 +73,6 @@ class CoreParts:
     sessions: SessionRegistry
     unproven_deliveries: UnprovenDeliveries
     alarms: Alarms
-    burst: BurstDetector
     deferred_writes: DeferredWrites
     network: NetworkPolicy
     foreground: Foreground
@@ -105,7 +101,11 @@ def build_core(
     is_verified = context.store.file_rows.has_proven_mod
     privacy = Privacy(config, go_settings, sessions.private, listen=listen, is_verified=is_verified)
     unproven_deliveries = UnprovenDeliveries(time.time)
-    burst = BurstDetector(sessions.has_active_command)
+    foreground = Foreground(
+        context.limits.projects.quiet_duration,
+        context.limits.projects.max_yield_duration,
+        sessions.has_active_command,
+    )
     network = NetworkPolicy(
         has_upload_limit=not config.upload_limit.is_automatic, metered=config.metered, full_reason=full_reason
     )
@@ -129,14 +129,9 @@ def build_core(
         sessions=sessions,
         unproven_deliveries=unproven_deliveries,
         alarms=Alarms(context.store, unproven_deliveries),
-        burst=burst,
-        deferred_writes=DeferredWrites(context.background, lambda: burst.background_delay(now=trio.current_time())),
+        deferred_writes=DeferredWrites(context.background, foreground.burst_delay),
         network=network,
-        foreground=Foreground(
-            context.limits.projects.quiet_duration,
-            context.limits.projects.max_yield_duration,
-            sessions.has_active_command,
-        ),
+        foreground=foreground,
         swarms=Swarms(
             config,
             privacy,

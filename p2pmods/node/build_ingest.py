@@ -57,7 +57,6 @@ def build_ingest(
 ) -> IngestParts:
     """Build the write path of the store. This raises the process's limit on open files."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
-    burst = core.burst
     module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     record_roots = [Layout(config.data).sumdb, *([module_cache.download / "sumdb"] if module_cache else [])]
     prover = Prover(
@@ -65,7 +64,7 @@ def build_ingest(
         sumdb.client,
         core.alarms,
         core.unproven_deliveries,
-        burst,
+        core.foreground,
         privacy=core.privacy,
         record_home=core.swarms.record_home,
         record_directories=[root / sumdb.client.name for root in record_roots],
@@ -95,7 +94,7 @@ def build_ingest(
     write_behind = WriteBehind(
         store,
         background,
-        burst,
+        core.foreground,
         prover.on_committed,
         limits=commits,
         flush_deferred=flush_deferred,
@@ -104,7 +103,9 @@ def build_ingest(
     )
     manifests = ManifestVerifier(store, get_uncommitted, core.signers, core.alarms, background)
     ingester = Ingester(store, prover, core.alarms, write_behind, manifests)
-    deferred_proofs = DeferredProofs(ingester, prover, burst, background, commits=commits, proofs=limits.proofs)
+    deferred_proofs = DeferredProofs(
+        ingester, prover, core.foreground, background, commits=commits, proofs=limits.proofs
+    )
     return IngestParts(
         ingester=ingester,
         deferred_proofs=deferred_proofs,

@@ -8,6 +8,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -59,7 +60,6 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, RecordBundle
 from p2pmods.proxy.fetch.limits import SearchLimits
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.prover import Prover
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
@@ -547,10 +547,8 @@ async def test_lease_is_held_until_a_delayed_proof(pair: HostilePair, monkeypatc
         waits.set()
         await over.wait()
 
-    monkeypatch.setattr(BurstDetector, "is_active", lambda _burst, *, now: True)
-    monkeypatch.setattr(
-        BurstDetector, "background_delay", lambda _burst, *, now: 60.0
-    )  # Keep any commit from waking the proof queue.
+    monkeypatch.setattr(Foreground, "is_burst", True)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)  # Keep any commit from waking the proof queue.
     monkeypatch.setattr(Prover, "wait_idle", wait_idle)
     module = pair.world.publish(versions_at(pair.ann.node.node_id, pair.eve.node_id)())
     assert (await pair.ann.file(module, "zip")).status_code == 200

@@ -45,7 +45,7 @@ class ProjectLimits:
     build_poll_interval: float = 1.0
     poll_interval: float = 5.0  # between checks, which touch only memory, of whether there is anything to replicate
     quiet_duration: float = 2.0  # without a request from `go`, after which its downloads count as over
-    max_yield_duration: float = 20.0  # for which requests can postpone background work, and so a new module's copies
+    max_yield_duration: float = 20.0  # for which requests without progress can postpone background work
     max_own_in_flight: int = 16  # files of this machine's projects that are downloaded at once
     max_daily_repository_bytes: int = 1 << 30  # downloads for other branches, releases and modules, in 24 hours
     max_copies_in_flight: int = 4  # module versions that are copied for teammates at once

@@ -8,6 +8,6 @@ Start with `ingester.py`, which describes the pipeline. The other modules are it
 - `write_behind.py` commits the file to the store after it has been served.
 - `fetch_result.py` defines what a fetch returns or raises.
 
-`burst_detector.py` tells the prover and the write-behind queue when to yield to a running build.
+`Foreground` tells the prover and the write-behind queue when to yield to a running build.
 `streaming_gate_lookups.py` and `peer_sumdb.py` look up records on behalf of peers.
 """

@@ -24,9 +24,9 @@ from p2pmods.base.errors import SourceError, SumdbError
 from p2pmods.proxy.ingest.write_behind import result_from
 
 if TYPE_CHECKING:
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.go.gomod.module import FileKey
-    from p2pmods.proxy.ingest.burst_detector import BurstDetector
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.limits import CommitLimits, ProofLimits
@@ -42,7 +42,7 @@ class DeferredProofs:
         self,
         ingester: Ingester,
         prover: Prover,
-        burst: BurstDetector,
+        foreground: Foreground,
         nursery: Tasks,
         *,
         commits: CommitLimits,
@@ -50,7 +50,7 @@ class DeferredProofs:
     ) -> None:
         self._ingester = ingester
         self._prover = prover
-        self._burst = burst
+        self._foreground = foreground
         self._nursery = nursery
         self._timeout = proofs.deferred_timeout
         self._limiter = trio.CapacityLimiter(proofs.max_in_flight)
@@ -67,7 +67,7 @@ class DeferredProofs:
     @property
     def is_deferring(self) -> bool:
         """Whether a burst is in progress, and nothing has asked for the lookups yet."""
-        return not self._is_flushing.is_set() and self._burst.background_delay(now=trio.current_time()) > 0
+        return not self._is_flushing.is_set() and self._foreground.burst_delay() > 0
 
     def get(self, key: FileKey, h1: str) -> FetchResult | None:
         """Return the waiting file if it has the hash `h1`."""
@@ -101,7 +101,7 @@ class DeferredProofs:
         set_context(RequestContext())  # This work no longer belongs to the request that happened to start it.
         try:
             while self.is_deferring:
-                with trio.move_on_after(self._burst.background_delay(now=trio.current_time())):
+                with trio.move_on_after(self._foreground.burst_delay()):
                     await self._is_flushing.wait()
             while batch := self._queue:
                 self._queue = []

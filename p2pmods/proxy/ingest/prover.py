@@ -49,9 +49,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy
-    from p2pmods.proxy.ingest.burst_detector import BurstDetector
     from p2pmods.proxy.ingest.limits import ProofLimits
     from p2pmods.sources.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.store.store import Store, StoredFile
@@ -101,7 +101,7 @@ class Prover:
         sumdb: SumdbClient,
         alarms: Alarms,
         unproven_deliveries: UnprovenDeliveries,
-        burst: BurstDetector,
+        foreground: Foreground,
         *,
         privacy: Privacy,
         nursery: Tasks,
@@ -119,7 +119,7 @@ class Prover:
         self._singleflight: Singleflight[Proof] = Singleflight(nursery, _LOOKUP_ERRORS)
         self._nursery = nursery
         self._wakeup = trio.Event()
-        self._burst = burst
+        self._foreground = foreground
         self._is_disabled = sumdb.statistics().state == "off"
         self.record_home = record_home
         self._pinned_due: dict[ModuleVersion, float] = {}  # When to retry the lookup for each pinned file.
@@ -159,7 +159,7 @@ class Prover:
             return []
         proof = self._sumdb.cached_proof(key.module)
         urgent = is_required or is_toolchain(key.module.path)
-        if proof is None and (urgent or not self._burst.is_active(now=trio.current_time())):
+        if proof is None and (urgent or not self._foreground.is_burst):
             with (
                 timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT)
                 if urgent
@@ -173,17 +173,17 @@ class Prover:
 
     def record_fetch(self) -> None:
         """Record that a download is starting, so that background work yields to a burst of them."""
-        self._burst.record_fetch(now=trio.current_time())
+        self._foreground.record_fetch()
 
     def on_fetch_started(self, key: FileKey) -> None:
         """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
         self.record_fetch()
-        if not self._burst.is_active(now=trio.current_time()):
+        if not self._foreground.is_burst:
             self._nursery.start_soon(self._start_unless_burst, key)
 
     async def _start_unless_burst(self, key: FileKey) -> None:
         # By now the downloads that started together with this one have been counted too.
-        if not self._burst.is_active(now=trio.current_time()) and self.needs_proof(key):
+        if not self._foreground.is_burst and self.needs_proof(key):
             self.start(key.module)
 
     def store_record(self, key: FileKey) -> None:
@@ -316,8 +316,8 @@ class Prover:
             self._store.quarantine(stored.key, "does not match the checksum database")
 
     async def wait_idle(self) -> None:
-        """Wait for a burst of fetches to end, so that the build goes first. BurstDetector bounds the wait."""
-        while pause := self._burst.background_delay(now=trio.current_time()):  # noqa: ASYNC110 - no event marks the end
+        """Wait for a burst of fetches to end, so that the build goes first. Foreground bounds the wait."""
+        while pause := self._foreground.burst_delay():  # noqa: ASYNC110 - no event marks the end
             await trio.sleep(pause)
 
     async def run(self) -> None:

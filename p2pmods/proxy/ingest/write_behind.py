@@ -48,8 +48,8 @@ from p2pmods.store.trust.file_verification import with_pin
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Iterable
 
+    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.proxy.ingest.burst_detector import BurstDetector
     from p2pmods.proxy.ingest.limits import CommitLimits
     from p2pmods.store.commit import Content
     from p2pmods.store.store import Store
@@ -84,7 +84,7 @@ class WriteBehind:
         self,
         store: Store,
         nursery: Tasks,
-        burst: BurstDetector,
+        foreground: Foreground,
         on_committed: Callable[[VerifiedFile], None],
         *,
         limits: CommitLimits,
@@ -101,7 +101,7 @@ class WriteBehind:
         self._limits = limits
         self._store = store
         self._nursery = nursery
-        self._burst = burst
+        self._foreground = foreground
         self._on_committed = on_committed
         self._pending: dict[FileKey, FetchResult] = {}
         self._pins: dict[FileKey, Pin] = {}  # Pins to commit along with pending files.
@@ -244,7 +244,7 @@ class WriteBehind:
             self._is_draining = False
 
     async def _wait_idle(self) -> None:
-        while pause := self._burst.background_delay(now=trio.current_time()):
+        while pause := self._foreground.burst_delay():
             if self._urgent or self._has_reached_limit(2):
                 return
             with trio.move_on_after(pause):

@@ -7,7 +7,8 @@ import random
 import pytest
 import trio
 
-from p2pmods.base.concurrency.foreground import POLL_INTERVAL, Foreground
+from p2pmods.base.concurrency.foreground import BURST_FETCHES, MAX_PROGRESS_DELAY, POLL_INTERVAL, Foreground
+from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.errors import PeerError
 
 QUIET, MAX_DELAY, DURATION = 2, 30, 5
@@ -69,3 +70,59 @@ async def test_error_of_a_transfer_is_raised_unwrapped():
 
     with pytest.raises(PeerError):
         await Foreground(QUIET, MAX_DELAY, lambda: False).run_yielding(fail)
+
+
+async def download(foreground, count, interval):
+    for _ in range(count):
+        with foreground:
+            foreground.record_fetch()
+            await trio.sleep(interval)
+
+
+@pytest.mark.parametrize(
+    ("count", "interval", "purpose", "is_burst"),
+    [
+        (BURST_FETCHES, 0.01, FetchPurpose.COMMAND, True),
+        (BURST_FETCHES - 1, 0.01, FetchPurpose.COMMAND, False),
+        (100, 0.6, FetchPurpose.COMMAND, False),
+        (100, 0.01, FetchPurpose.BACKGROUND, False),
+    ],
+)
+async def test_only_many_quick_fetches_of_a_command_are_a_burst(autojump_clock, count, interval, purpose, is_burst):
+    foreground = Foreground(QUIET, MAX_DELAY, lambda: False)
+    with working_for(purpose):
+        await download(foreground, count, interval)
+    assert (foreground.is_burst, bool(foreground.burst_delay())) == (is_burst, is_burst)
+    await trio.sleep(QUIET + 1)
+    with foreground:
+        assert (foreground.is_burst, foreground.burst_delay()) == (False, 0)
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_all_work_waits_for_a_build_that_makes_progress_but_not_forever(autojump_clock, seed):
+    entropy = random.Random(seed)
+    foreground = Foreground(QUIET, MAX_DELAY, lambda: False)
+    has_editor = seed % 2
+    if has_editor:
+        foreground.__enter__()
+    await trio.sleep(entropy.uniform(0, 1000))
+    start = trio.current_time()
+    resumed = []
+
+    async def wait_for_burst():
+        while delay := foreground.burst_delay():  # noqa: ASYNC110
+            await trio.sleep(delay)
+
+    async def work(wait):
+        await wait()
+        resumed.append(trio.current_time())
+
+    await download(foreground, BURST_FETCHES, 0)
+    async with trio.open_nursery() as nursery:
+        for wait in (foreground.wait_idle, wait_for_burst, lambda: foreground.run_yielding(trio.lowlevel.checkpoint)):
+            nursery.start_soon(work, wait)
+        for _ in range(entropy.randint(1, 20)):
+            await download(foreground, 1, entropy.uniform(0, MAX_DELAY - 1))
+        await download(foreground, 1, 0)
+        end = trio.current_time() + (MAX_DELAY if has_editor else QUIET)
+    assert resumed == pytest.approx([min(end, start + MAX_PROGRESS_DELAY)] * 3, abs=1.1)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.config.privacy import Route
 from p2pmods.go.gomod.goproxy import parse_goproxy
@@ -24,7 +25,6 @@ from p2pmods.protocol.directory import claimant
 from p2pmods.protocol.directory.messages import DONE, FAILED, ActiveDownload, Claim, Lookup, Release, Renew, Wait
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ZipName
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.sources.upstream import file_url
 from p2pmods.sources.upstream.file_url import file_path
 from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -365,9 +365,7 @@ async def test_new_private_pattern_applies_at_once(pair: HostilePair, monkeypatc
 async def test_private_zip_is_not_shared_while_it_is_stored(
     pair: HostilePair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        BurstDetector, "background_delay", lambda _burst, *, now: 60.0
-    )  # Prevent the commit until the test ends.
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)  # Prevent the commit until the test ends.
     module = pair.next_version()
     wanted = GetFile(module.path, module.version, ZIP, 0)
     assert (await pair.ann.file(module, "zip")).status_code == 200

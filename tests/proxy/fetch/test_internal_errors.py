@@ -11,10 +11,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import StoreError
 from p2pmods.config.policy.marks import Mark, MarkState, VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.limits import CommitLimits
 from p2pmods.proxy.ingest.write_behind import WriteBehind
 from p2pmods.sources.sumdb_client.sources import LogSources
@@ -83,7 +83,7 @@ async def test_write_behind_survives_duplicate_files_and_failing_commits(
             write_behind = WriteBehind(
                 store,
                 nursery,
-                BurstDetector(),
+                Foreground(2, 20, lambda: False),
                 lambda _: done.append("committed"),
                 flush_deferred=AsyncMock(),
                 limits=CommitLimits(),
@@ -102,7 +102,7 @@ async def test_write_behind_survives_duplicate_files_and_failing_commits(
             write_behind = WriteBehind(
                 store,
                 nursery,
-                BurstDetector(),
+                Foreground(2, 20, lambda: False),
                 lambda _: done.append("committed"),
                 flush_deferred=AsyncMock(),
                 limits=CommitLimits(max_files=2),
@@ -164,8 +164,8 @@ async def test_mismatch_found_before_the_commit_removes_the_file_immediately(
     async with world.node() as node:
         prover = node.node.prover
         # respond unverified
-        monkeypatch.setattr(prover._burst, "is_active", lambda **_: True)
-        monkeypatch.setattr(prover._burst, "background_delay", lambda **_: 1.0)  # keeps the queue idle
+        monkeypatch.setattr(Foreground, "is_burst", True)
+        monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 1.0)  # keeps the queue idle
         written = threading.Event()
         commit = node.node.store.commit
 
@@ -280,7 +280,7 @@ async def test_failing_after_commit_callback_does_not_stop_the_next(tmp_path: Pa
             write_behind = WriteBehind(
                 store,
                 nursery,
-                BurstDetector(),
+                Foreground(2, 20, lambda: False),
                 lambda _verified: None,
                 flush_deferred=AsyncMock(),
                 limits=CommitLimits(),

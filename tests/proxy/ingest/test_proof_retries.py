@@ -9,9 +9,9 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import NotFound, Refused, SumdbError, Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.proxy.ingest.prover import Prover
 from tests.privacy import FixedPrivacy
@@ -61,7 +61,7 @@ async def test_failed_lookups_back_off(
             database,
             unused,
             unused,
-            BurstDetector(),
+            Foreground(2, 20, lambda: False),
             privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(),

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import NotFound, PeerError
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.alarms import raising
 from p2pmods.proxy.ingest import prover
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
@@ -174,7 +174,7 @@ async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
             database,
             unused,
             unused,
-            BurstDetector(),
+            Foreground(2, 20, lambda: False),
             privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(max_in_flight=1),

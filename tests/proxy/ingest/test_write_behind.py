@@ -10,9 +10,9 @@ import pytest
 import trio
 import trio.testing
 
+from p2pmods.base.concurrency.foreground import BURST_FETCHES, Foreground
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.proxy.ingest.burst_detector import BURST_FETCHES, IDLE_TIMEOUT, BurstDetector
 from p2pmods.proxy.ingest.limits import CommitLimits
 from p2pmods.proxy.ingest.write_behind import WriteBehind
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.store import Store
 
+QUIET_DURATION = 2
 GO_MOD = b"module example.org/acme/widget\n"
 SOURCE = Source(SourceKind.UPSTREAM, "tests", 1.0)
 
@@ -52,11 +53,17 @@ class BurstQueue:
     def __init__(self, store: Store, nursery: trio.Nursery, commits: CommitLimits | None = None) -> None:
         self.committed: list[str] = []
         self.any_committed = trio.Event()
-        burst = BurstDetector()
-        for _ in range(BURST_FETCHES):
-            burst.record_fetch(now=trio.current_time())
+        foreground = Foreground(QUIET_DURATION, 20, lambda: False)
+        with foreground:
+            for _ in range(BURST_FETCHES):
+                foreground.record_fetch()
         self.write_behind = WriteBehind(
-            store, nursery, burst, self._on_committed, flush_deferred=AsyncMock(), limits=commits or CommitLimits()
+            store,
+            nursery,
+            foreground,
+            self._on_committed,
+            flush_deferred=AsyncMock(),
+            limits=commits or CommitLimits(),
         )
 
     def _on_committed(self, verified: VerifiedFile) -> None:
@@ -124,7 +131,7 @@ async def test_commits_wait_until_the_burst_ends(burst_queue: BurstQueue, mock_c
     await trio.testing.wait_all_tasks_blocked()
     assert burst_queue.committed == []
     assert burst_queue.write_behind.get(verified(0).key) is not None
-    mock_clock.jump(IDLE_TIMEOUT)
+    mock_clock.jump(QUIET_DURATION)
     await burst_queue.any_committed.wait()
     await burst_queue.write_behind.wait_empty()
     assert sorted(burst_queue.committed) == ["v1.0.0", "v1.0.1", "v1.0.2"]
@@ -195,7 +202,7 @@ async def test_full_queue_applies_backpressure(
 async def test_burst_writes_only_what_a_response_needs_and_loses_nothing(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
     other = world.publish(ModuleVersion("example.org/other", "v1.0.0"))
     world.publish()
     world.publish(ModuleVersion(WIDGET.path, "v1.1.0"))
@@ -221,8 +228,8 @@ async def test_burst_writes_only_what_a_response_needs_and_loses_nothing(
 async def test_records_are_on_disk_once_a_command_has_waited_for_verification(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(BurstDetector, "is_active", lambda _self, *, now: True)
-    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)
+    monkeypatch.setattr(Foreground, "is_burst", True)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "mod")
@@ -231,7 +238,7 @@ async def test_records_are_on_disk_once_a_command_has_waited_for_verification(
 
 
 async def test_full_queue_writes_records_before_the_files_that_they_verify(world, tmp_path, monkeypatch):
-    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
     monkeypatch.setattr(WriteBehind, "_has_reached_limit", lambda _self, divisor: divisor > 1)
     world.publish()
     record = f"sumdb/{world.log.name}/lookup/{WIDGET}"

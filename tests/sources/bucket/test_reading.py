@@ -11,13 +11,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from p2pmods.base.concurrency.backoff import Backoff
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.errors import Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.go.sumdb.tiles import chain, right_edge
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from p2pmods.sources.bucket.client import Bucket, NoPermission
 from p2pmods.sources.bucket.layout import ID_KEY
 from p2pmods.sources.bucket.limits import BucketLimits
@@ -333,7 +333,7 @@ async def test_a_missing_version_costs_one_request(world, s3):
 @pytest.fixture
 def burst(monkeypatch, no_prefetch):
     """Make the node see a burst of downloads that never ends."""
-    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, now: 60.0)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
 
 
 async def zip_for_go_sum(client, go_sum: str):

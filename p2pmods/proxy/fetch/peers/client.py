@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.waiting_clients import needed_while
 from p2pmods.base.errors import (
     PeerError,
@@ -71,6 +72,9 @@ if TYPE_CHECKING:
 PEERS: Final = "peers"
 MAX_NODES_IN_ERROR: Final = 3  # The maximum number of peers that an error message names.
 QUEUE_REPORT_INTERVAL: Final = 1.0  # Seconds between progress reports for downloads that may be queued.
+# How many leased zips may wait for the end of a burst. Each keeps up to MAX_IN_MEMORY bytes, or else an open file.
+MAX_DEFERRED_IN_MEMORY: Final = 256
+MAX_DEFERRED_ON_DISK: Final = 64
 
 log = structlog.get_logger()
 
@@ -165,6 +169,8 @@ class PeerFetcher:
         self._clock = clock
         self._stream_prover = stream_prover
         self._leased: set[IncomingFile] = set()  # The downloads from the upstream that peers may be waiting for.
+        self._deferred_in_memory = trio.CapacityLimiter(MAX_DEFERRED_IN_MEMORY)
+        self._deferred_on_disk = trio.CapacityLimiter(MAX_DEFERRED_ON_DISK)
         self._next_queue_report = -math.inf
         self.awaited_downloads = 0  # The number of peers' downloads from the upstream that this node is waiting for.
 
@@ -473,13 +479,15 @@ class PeerFetcher:
     async def wait_verified(self, result: FetchResult, incoming: IncomingFile) -> bool:
         """Wait until a zip that was downloaded under a lease is verified, and return whether that succeeded.
 
-        Verification of a small zip waits for the current burst of downloads to end. That of a large zip does not,
-        because until it is verified, peers can get it only under the lease.
+        Verification waits for the current burst of downloads to end, unless a peer requests the zip or too many zips
+        are waiting.
         """
         gate = incoming.gate
         gate.set_computed_hash(result.h1)
-        if result.size <= MAX_IN_MEMORY:
-            await self._prover.wait_idle()
+        slots = self._deferred_in_memory if result.size <= MAX_IN_MEMORY else self._deferred_on_disk
+        if slots.available_tokens:
+            async with slots:
+                await race([Attempt(self._prover.wait_idle, 0), Attempt(gate.wait_for_waiter)])
         with trio.move_on_after(self._limits.lease_proof_timeout):
             gate.note_waiter()
             return await gate.wait_decided()

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
+from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.system import file_watch
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.transfer.messages import MOD, GetMetadata
-from p2pmods.proxy.ingest.burst_detector import BurstDetector
 from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
 from tests.cli.commands.refusals import KINDS, NOTICE, ON_DISK, REASONS, NodeOwner, http_errors, rows
@@ -180,7 +180,7 @@ async def test_files_that_are_only_in_memory_or_in_the_bucket_are_refused(
     for module in rows("deferred", "bucket"):
         fill_module_cache(world, world.directory / "bucket", module)
     bucket = world.directory / "bucket" / "cache" / "download"
-    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, *, now: 60.0)  # Nothing is written.
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)  # Nothing is written.
     async with world.node(bucket=bucket.as_uri()) as node:
         get = await command(node, "".join(go_sum(world, module) for module in modules))
         sources = [(await get(module, "zip")).headers["p2pmods-source"] for module in rows("queue", "deferred")]
