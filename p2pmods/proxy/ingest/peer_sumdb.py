@@ -27,7 +27,7 @@ from p2pmods.sources.sumdb_client.local_go_state import LocalGoState
 from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.errors import SumdbSecurityError
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.go.sumdb.tiles import Tile
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.proxy.ingest.limits import PeerFetchLimits
-    from p2pmods.sources.sumdb_client.interface import DatabaseAlarm, Proof, SumdbClient
+    from p2pmods.sources.sumdb_client.interface import DatabaseAlarm, Proof
     from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.trust.file_verification import ExpectedHash
 
@@ -95,11 +95,28 @@ class _MemoryFiles(SumdbFiles):
             self._memory_cache.put(path, data)
 
 
-class _MainClientHead(LocalGoState):
-    """Presents the main client's tree head to the second client as if it were the `go` command's."""
+class _MainClientTiles(SumdbDirectory):
+    """The tiles that the main client can read, including those that it has not saved yet and the `go` command's.
 
-    def __init__(self, sumdb: SumdbClient, key: str) -> None:
-        self.directory = None
+    It has no records, because `go` may have needed this user's credentials for those in its cache.
+    """
+
+    def __init__(self, sumdb: CachingSumdbClient) -> None:
+        self._sumdb = sumdb
+
+    def tiles(self, tile: Tile) -> Iterator[bytes]:
+        if (data := self._sumdb.unverified_tile(tile)) is not None:
+            yield data
+
+    def lookup(self, _module: ModuleVersion) -> None:
+        return None
+
+
+class _MainClientState(LocalGoState):
+    """Presents the main client's tree head and tiles to the second client as if they were the `go` command's."""
+
+    def __init__(self, sumdb: CachingSumdbClient, key: str) -> None:
+        self.directory = _MainClientTiles(sumdb)
         self._request = AskHead(sumdb.name, None)
         self._reply = sumdb.reply
         self._verifier = parse_verifier(key)
@@ -154,7 +171,7 @@ class PeerSumdbClient:
             sumdb.freeze(alarm)
             on_alarm(alarm)
 
-        go_state = _MainClientHead(sumdb, key)
+        go_state = _MainClientState(sumdb, key)
         self._new_client: Callable[[], CachingSumdbClient] = lambda: CachingSumdbClient(
             key,
             storage=SumdbStorage(data=data, files=_MemoryFiles(data, sumdb.name, memory_cache), go_state=go_state),

@@ -174,6 +174,10 @@ class CachingSumdbClient:
         hashes = (await self._sources.tile(tile.position))[: tile.size]
         return await self._data_tile(tile, hashes) if is_data else hashes
 
+    def unverified_tile(self, tile: Tile) -> bytes | None:
+        """Return this machine's copy of `tile`, if it has one, for another client of the same database to verify."""
+        return self._log.unverified_tile(tile)
+
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
         return self._proof(await self._records.receive(module, bundle, node_id))
 

@@ -137,6 +137,13 @@ class VerifiedLog:
         above = self.cached_tile(parent(position))
         return None if above is None else self._read_verified(self._files, position, above)
 
+    def unverified_tile(self, tile: Tile) -> bytes | None:
+        """Return a copy of `tile` from the queued writes, this node's files or the `go` command's cache, or None."""
+        if (queued := self.writes.get(tile.full)) is not None:
+            return queued[: tile.size]
+        directories = [self._files] if self._go_cache is None else [self._files, self._go_cache]
+        return next((data for directory in directories for data in directory.tiles(tile)), None)
+
     async def tile(self, position: Position, source: LogSource) -> bytes:
         """Return a verified tile at its width in the current head, fetching and storing it and the tiles above it."""
         cached = self.cached_tile(position)
@@ -255,7 +262,7 @@ class VerifiedLog:
 
     async def _prove(self, step: Advance, source: LogSource) -> ProvenHead:
         """Verify `step`, using local tiles where possible. If that fails, retry with all tiles from `source`."""
-        local = {tile: data for tile in step.tiles if (data := self._local_tile(tile))}
+        local = {tile: data for tile in step.tiles if (data := self.unverified_tile(tile))}
         try:
             return self._check(step, local | await self._request_tiles(source, set(step.tiles) - set(local)))
         except MalformedData:
@@ -273,12 +280,6 @@ class VerifiedLog:
 
     async def _request_tiles(self, source: LogSource, tiles: set[Tile]) -> dict[Tile, bytes]:
         return await gather({tile: partial(self._request_tile, source, tile) for tile in tiles})
-
-    def _local_tile(self, tile: Tile) -> bytes | None:
-        if (queued := self.writes.get(tile.full)) is not None:
-            return queued[: tile.size]
-        directories = [self._files] if self._go_cache is None else [self._files, self._go_cache]
-        return next((data for directory in directories for data in directory.tiles(tile)), None)
 
     async def _add_older_head(self, head: TreeHead, current: TreeHead, source: LogSource) -> None:
         """Verify and store a head that is not newer than `current`."""

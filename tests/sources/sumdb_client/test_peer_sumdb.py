@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.errors import SumdbError, SumdbSecurityError
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, AskTile, NotHeld, RecordBundle, TileBytes
 from p2pmods.proxy.ingest import peer_sumdb
@@ -19,7 +21,7 @@ from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.peer_source import NoPeers
 from p2pmods.store.files.sumdb import SumdbFiles
 from tests.privacy import FixedPrivacy
-from tests.sources.sumdb_client.world import LIMITS, TOML, LogSource, tiles_on_disk
+from tests.sources.sumdb_client.world import LIMITS, TOML, LogSource, direct_client, install_client, tiles_on_disk
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -53,15 +55,18 @@ class Clients:
 
 
 @asynccontextmanager
-async def open_clients(data: Path, source: LogSource, **overrides: int) -> AsyncIterator[Clients]:
+async def open_clients(
+    data: Path, source: LogSource, *, module_cache: Path | None = None, write_delay: float = 0.0, **overrides: int
+) -> AsyncIterator[Clients]:
     limits = PeerFetchLimits(**overrides)
     upstream: Any = Upstream(source, LogSource(source.log))
     key, alarms = source.log.verifier_key, []
     memory_cache = MemorySumdbCache(SumdbFiles(data, source.log.name).root, limits.max_cache_bytes)
     async with trio.open_nursery() as nursery:
+        writes = DeferredWrites(nursery, lambda: write_delay)
         main = CachingSumdbClient(
             key,
-            storage=SumdbStorage(data=data, memory_cache=memory_cache),
+            storage=SumdbStorage(data=data, module_cache=module_cache, writes=writes, memory_cache=memory_cache),
             source=upstream,
             nursery=nursery,
             on_alarm=alarms.append,
@@ -110,6 +115,31 @@ async def test_peer_client_starts_from_the_main_clients_head(data: Path, source:
         await clients.main.prove(first)
         assert (await clients.for_peers.start(second).wait()).tree == source.log.size
         assert [path.partition("/")[0] for path in clients.upstream.public.requests] == ["lookup"]
+
+
+async def test_peer_client_uses_tiles_that_are_not_saved_yet(data: Path, source: LogSource) -> None:
+    first, second, *_ = source.log.grow(256)
+    async with open_clients(data, source, write_delay=math.inf) as clients:
+        await clients.main.prove(first)
+        await clients.for_peers.start(second).wait()
+        assert clients.upstream.public.requests == [f"lookup/{second}"]
+
+
+@pytest.mark.parametrize("damaged", [[], ["tile/8/0/002"]])
+async def test_peer_client_uses_only_the_valid_tiles_of_the_module_cache(
+    tmp_path: Path, data: Path, source: LogSource, damaged: list[str]
+) -> None:
+    module = source.log.grow(256)[0]
+    go = await direct_client(source.log, module)
+    for path in damaged:
+        go.cache[path] = go.cache[path][::-1]
+    install_client(go, tmp_path / "gopath", tmp_path / "cache")
+    async with open_clients(data, source, module_cache=tmp_path / "cache") as clients:
+        await clients.main.supported()
+        stored = tiles_on_disk(data)
+        await clients.for_peers.start(module).wait()
+        assert clients.upstream.public.requests == [f"lookup/{module}", *damaged]
+        assert tiles_on_disk(data) == stored
 
 
 async def test_memory_cache_evicts_the_least_recently_used(data: Path, source: LogSource) -> None:
