@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.singleflight import Singleflight
+from p2pmods.base.concurrency.waiting_clients import until_client_waits
 from p2pmods.base.errors import MalformedData, PeerError, SourceError, StoreError, SumdbError, SumdbSecurityError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.sumdb.consistency import check_record
@@ -64,6 +65,7 @@ class RecordCache:
         self._checker = checker
         self._heads = heads
         self._singleflight: Singleflight[ProvenRecord] = Singleflight(nursery, (SourceError, SumdbError))
+        self._fetch_done: dict[ModuleVersion, trio.Event] = {}  # for the first running fetch of each record
         self._proven: BoundedDict[ModuleVersion, ProvenRecord] = BoundedDict(log.limits.max_cached_records)
         self._opened_heads: BoundedDict[bytes, TreeHead] = BoundedDict(MAX_OPENED_HEADS)
         self.count = 0
@@ -115,6 +117,22 @@ class RecordCache:
         return await self._sources.with_peer(node_id, partial(self._from_source, module), bundle)
 
     async def _fetch(self, module: ModuleVersion) -> ProvenRecord:
+        """Fetch a record. If it is being fetched in another request context, give that fetch a head start.
+
+        The two cannot share a failure, because their credentials may differ, but a verified record serves both. A
+        waiting client is never delayed.
+        """
+        if module in self._fetch_done:
+            with trio.move_on_after(self._log.limits.upstream_head_start), until_client_waits():
+                await self._fetch_done[module].wait()
+            return self.cached(module) or await self._from_sources(module)
+        self._fetch_done[module] = trio.Event()
+        try:
+            return await self._from_sources(module)
+        finally:
+            self._fetch_done.pop(module).set()
+
+    async def _from_sources(self, module: ModuleVersion) -> ProvenRecord:
         self._log.raise_if_frozen()
         return await self._sources.fetch(partial(self._fetch_with, module), module)
 

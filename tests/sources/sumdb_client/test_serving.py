@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import pytest
 import trio
 import trio.testing
 
+from p2pmods.base.concurrency.request_context import FetchPurpose, current_context, working_for
+from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Unavailable
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path, parse_lookup
@@ -62,6 +66,36 @@ async def test_identical_requests_share_one_fetch(data: Path, source: LogSource)
             for _ in range(64):
                 nursery.start_soon(node.lookup, TOML)
         assert len(source.requests) == len(set(source.requests))
+
+
+async def test_background_work_in_different_contexts_fetches_a_record_once(data: Path, source: LogSource) -> None:
+    async with open_node(data, source, limits=SumdbLimits(upstream_head_start=math.inf)) as node:
+        async with trio.open_nursery() as nursery:
+            for purpose in FetchPurpose:
+                with working_for(purpose):
+                    nursery.start_soon(node.prove, TOML)
+        assert len(source.requests) == len(set(source.requests))
+
+
+class HangsInBackground(LogSource):
+    async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
+        if current_context().purpose is FetchPurpose.BACKGROUND:
+            await trio.sleep_forever()
+        return await super().fetch_sumdb(name, endpoint, url=url)
+
+
+@pytest.mark.parametrize(("has_client", "head_start"), [(True, math.inf), (False, 0.01)])
+async def test_hanging_background_lookup_does_not_block_another(
+    data: Path, source: LogSource, has_client: bool, head_start: float
+) -> None:
+    limits = SumdbLimits(upstream_head_start=head_start)
+    async with open_node(data, HangsInBackground(source.log), limits=limits) as node, trio.open_nursery() as nursery:
+        with working_for(FetchPurpose.BACKGROUND):
+            nursery.start_soon(node.prove, TOML)
+        await trio.testing.wait_all_tasks_blocked()
+        with client_waits() if has_client else nullcontext():
+            assert (await node.prove(TOML)).record_id == 300
+        nursery.cancel_scope.cancel()
 
 
 async def test_canceled_lookup_does_not_stop_the_fetch_for_another(data: Path, source: LogSource) -> None:
