@@ -141,6 +141,17 @@ async def test_peers_and_local_go_share_one_upstream_request(
     assert list((pair.ann.node.config.data / "modules" / "sumdb").rglob(f"*@{module.version}"))
 
 
+async def test_a_probe_for_a_missing_version_never_reaches_the_checksum_database(
+    pair: HostilePair, homed_version: Callable[..., ModuleVersion]
+) -> None:
+    probed, existing = homed_version(recorded=False), homed_version()
+    pair.world.upstream.fault(f"{probed.version}.info", faults.status(404))
+    await refused(pair.eve, pair.ann, metadata_request(probed, INFO))
+    await get_metadata(pair, existing, INFO)
+    lookups = [path.rpartition("@")[2] for path in pair.world.upstream.requests if "/lookup/" in path]
+    assert lookups == [existing.version]
+
+
 async def test_stored_files_are_not_fetched_again_for_peers(
     pair: HostilePair, homed_version: Callable[..., ModuleVersion]
 ) -> None:

@@ -211,11 +211,13 @@ class SharedFiles:
         if not await self._policy.network.may_download(Purpose.FETCH_FOR_PEER):
             return None
         key = request.key
-        proof = self._sumdb.start(key.module)  # In parallel with the file, because the peer needs both.
+        # The peer needs the record too. But an `.info` may be a probe for the parent of a private path, which `go`
+        # would never send to the checksum database, so that lookup waits until the version is known to exist.
+        lookup = None if key.kind is FileKind.INFO else self._sumdb.start(key.module)
         try:
             await self._fetcher.get_for_peer(key)
             with trio.move_on_after(self._sumdb.limits.proof_timeout):
-                found = await proof.wait()
+                found = await (lookup or self._sumdb.start(key.module)).wait()
                 if self._store.indexed_copies(key):  # Files in Go's module cache may be waiting for such a request.
                     await self._fetcher.attach_proof(key.module, found)
         except (FetchFailed, SourceError, SumdbError, StoreError):
