@@ -70,6 +70,7 @@ def build_ingest(
         record_directories=[root / sumdb.client.name for root in record_roots],
         nursery=background,
         limits=limits.proofs,
+        pacer=upstream.client.lookup_pacer,
     )
     disk_limiter = DiskLimiter(
         store,
@@ -110,7 +111,7 @@ def build_ingest(
         ingester=ingester,
         deferred_proofs=deferred_proofs,
         prover=prover,
-        stream_prover=StreamProver(prover, background, wait_idle=prover.wait_idle, limits=limits.proofs),
+        stream_prover=StreamProver(prover, background, queue=prover, limits=limits.proofs),
         manifests=manifests,
         write_behind=write_behind,
         module_cache=module_cache,

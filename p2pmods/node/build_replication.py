@@ -99,6 +99,7 @@ def build_replication(
             ingest.stream_prover,
             block_check=fetch.block_check,
             foreground=core.foreground,
+            lookup_pacer=upstream.client.lookup_pacer,
             disk_limiter=ingest.disk_limiter,
             peer_sumdb=sumdb.for_peers,
             meshes=swarms.meshes,
@@ -146,6 +147,7 @@ def build_replication(
             budget=partial(_own_budget, context, replicator),
             privacy=core.privacy,
             teammates=Teammates(swarms.meshes, lambda: replicator and replicator.catalog_cursors()),
+            pacer=upstream.client.download_pacer,
             is_online=lambda: not upstream.client.state.is_down,
             limits=context.limits.projects,
         )

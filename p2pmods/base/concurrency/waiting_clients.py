@@ -284,6 +284,6 @@ def abandon_unless_needed() -> bool:
 
 
 def record_personal_failure() -> None:
-    """Record that the calling task's work has met a failure that another command's credentials may avoid."""
+    """Record that the calling task's work has met a failure that a command's credentials or patience may avoid."""
     for work in (current_waiters() or Waiters())._with_dependents():
         work.has_personal_failure = True

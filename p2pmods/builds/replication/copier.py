@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.ingest.streaming_gate_lookups import StreamProver
     from p2pmods.proxy.maintenance.disk_limit import DiskLimiter
     from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.sources.upstream.proxy.pacing import Pacer
     from p2pmods.store.store import Store
 
 # How many times its announced size a file may have. Two zips with the same contents can be compressed differently.
@@ -69,6 +70,7 @@ class Copier:
         *,
         block_check: UpstreamBlockCheck,
         foreground: Foreground,
+        lookup_pacer: Pacer,
         disk_limiter: DiskLimiter,
         peer_sumdb: PeerSumdbClient | None,
         meshes: Callable[[], Sequence[Mesh]],
@@ -77,6 +79,7 @@ class Copier:
         self.zips_copied = 0
         self._block_check = block_check
         self._foreground = foreground
+        self._lookup_pacer = lookup_pacer
         self._store = store
         self._fetcher = fetcher
         self._private_modules = private_modules
@@ -248,8 +251,10 @@ class Copier:
     async def _look_up(self, module: ModuleVersion) -> None:
         """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""
         is_public = any(mesh.policy.is_public for mesh in self._meshes())
-        if is_public and self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
-            await self._peer_sumdb.start(module).wait()
+        if self._sumdb.cached_proof(module) is None:
+            async with self._lookup_pacer.turn():  # This also paces the ingester's lookup, which follows.
+                if is_public and self._peer_sumdb is not None:
+                    await self._peer_sumdb.start(module).wait()
 
     async def _copy_nearest_zip(self, mesh: Mesh, key: FileKey, holders: list[Provider], max_size: float) -> None:
         """Copy a zip, over a VPN only if no other provider delivers it."""

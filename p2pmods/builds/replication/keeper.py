@@ -16,6 +16,7 @@ import math
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.prover import Prover
+    from p2pmods.sources.upstream.proxy.pacing import Pacer
 
 _DAY: Final = 86400  # seconds
 _REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
@@ -92,6 +94,7 @@ class Keeper:
         extras: Extras,
         toolchains: Callable[[], tuple[Need, ...]],
         prover: Prover,
+        pacer: Pacer,
         budget: Callable[[Demand], float],
         privacy: Privacy,
         teammates: Teammates,
@@ -107,6 +110,7 @@ class Keeper:
         self._extras = extras
         self._toolchains = toolchains
         self._prover = prover
+        self._pacer = pacer
         self._budget = budget
         self._privacy = privacy
         self._teammates = teammates
@@ -182,13 +186,19 @@ class Keeper:
         async def work() -> None:
             with suppress(StoreError):  # The disk check reports it.
                 for key in due:
-                    await self._fetch_in_turn(missing, wishes, key)
+                    async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
+                        await self._fetch_in_turn(missing, wishes, key)
 
         async with open_tasks() as tasks:
             for _ in range(self._limits.max_own_in_flight):
                 tasks.start_soon(work)
         if self._allowance:  # The next allowances must count these files, and the inventory sees only the store.
             await self._fetcher.wait_committed()
+
+    def _needs_no_proxy(self, wishes: object, key: FileKey) -> bool:
+        if self.problem is not None or self._wishes() != wishes:
+            return True
+        return not self._privacy.may_ask_proxy(key.module.path) or self._fetcher.local_files.is_held(key)
 
     def _wishes(self) -> object:
         return self._projects.version, self._extras.used_files.version, self._toolchains(), self._overruled_count
@@ -203,7 +213,8 @@ class Keeper:
     def _find_missing(self) -> dict[FileKey, _Missing]:
         """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
 
-        Zips that go.sum lists only for the tests of dependencies come last, because no build waits for them.
+        The files that an offline build reads come before all others. Zips that go.sum lists only for the tests of
+        dependencies come last.
         """
         missing: dict[Need, bool] = {}  # whether each can wait
         decisions: dict[Need, PrivacyDecision] = {}
@@ -222,7 +233,7 @@ class Keeper:
                     missing[need] = need.is_zip and need.path in unused
             required |= missing.keys() & project.build
             required |= (missing.keys() & project.fetched).difference(project.listed)
-        in_order = sorted(missing, key=missing.__getitem__)
+        in_order = sorted(missing, key=lambda need: (need not in required, missing[need]))
         own = {need.key: _Missing(need.h1, need in required, decisions[need]) for need in in_order}
         for need in self._toolchains():
             decision = self._privacy.for_project((), need.path)
@@ -277,7 +288,8 @@ class Keeper:
                 size = await self._fetch(request, may_copy=not is_unlisted)
             if demand in self._allowance:
                 self._allowance[demand] -= size
-            is_temporary = key.kind is not FileKind.INFO  # If no source has one, it is synthesized and not stored.
+            # If no source delivers an `.info` file, it is synthesized and not stored.
+            is_temporary = key.kind is not FileKind.INFO or self._pacer.is_slowed
         except FetchFailed as failure:
             is_temporary = failure.verdict is FailureVerdict.UNAVAILABLE or not self._privacy.may_ask_proxy(
                 key.module.path

@@ -84,7 +84,7 @@ class FileCommands:
     async def _look_up(self, module: ModuleVersion, limiter: trio.CapacityLimiter) -> None:
         async with limiter:
             with suppress(SourceError, SumdbError, StoreError):
-                await self.prover.start(module).wait()
+                await self.prover.prove_for_command(module)
 
     async def wait_proven(self, keys: Collection[FileKey], timeout: float) -> set[FileKey]:
         """Wait up to `timeout` seconds for the files to be verified, and return those that are."""

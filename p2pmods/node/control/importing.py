@@ -221,7 +221,7 @@ class Importer:
         with timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT):
             try:
                 with suppress(NotFound):
-                    await self.prover.start(module).wait()
+                    await self.prover.prove_for_command(module)
             except (SourceError, SumdbError, StoreError) as error:
                 cause = _reason(error)
             else:

@@ -6,13 +6,13 @@ command's first cache miss. For a zip that is already cached, prefetching only r
 
 A guess must not cost more than it can gain. It gives way on a full uplink (see
 `sources/upstream/proxy/uplink.py`), and its download is canceled when the command stops requesting files. A guess at
-a new module never runs version control.
+a new module never runs version control. After a 429, guesses are paced like background work.
 """
 
 from __future__ import annotations
 
 import math
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -90,6 +90,8 @@ class Prefetcher:
         self._may_fetch = may_fetch
         # Twice the limit for one command, so that one command's slow files do not block another's.
         self._limiter = trio.CapacityLimiter(2 * MAX_IN_FLIGHT)
+        self._background_limiter = trio.CapacityLimiter(MAX_IN_FLIGHT)
+        self._pacer = sources.upstream.download_pacer
         self._sessionless, self._sessionless_expiry = PrefetchPlan(), -math.inf
 
     def sessionless_plan(self) -> PrefetchPlan | None:
@@ -159,8 +161,8 @@ class Prefetcher:
         async def fetch() -> None:
             Waiters().attach_current_task()
             await self._prover.wait_idle()
-            if self._privacy.may_prefetch(key.module.path) and await self._may_fetch():
-                async with self._limiter:
+            async with self._background_limiter, self._pacer.turn():
+                if self._privacy.may_prefetch(key.module.path) and await self._may_fetch():
                     with suppress(FetchFailed, StoreError):
                         await self._fetcher.get(FetchRequest(key, purpose=FetchPurpose.BACKGROUND))
 
@@ -179,7 +181,7 @@ class Prefetcher:
 
     async def _run_preparation(self, preparation: Preparation) -> None:
         Waiters().attach_current_task()
-        if await self._may_fetch():
+        if not self._pacer.is_slowed and await self._may_fetch():
             with suppress(SourceError):
                 await preparation()
 
@@ -233,7 +235,10 @@ class Prefetcher:
         wakeups = plan.wakeups
         try:
             async with self._limiter:
-                with self._privacy.prefetching(path_of(job)):
+                is_paced = self._is_paced(plan)
+                if is_paced and not self._pacer.has_room:
+                    return  # The command requests the file itself if it needs it.
+                with self._privacy.prefetching(path_of(job)), self._pacer.job() if is_paced else nullcontext():
                     await self._prefetch(plan, job)
         except Unresponsive:
             plan.refund(job, retry=True)
@@ -244,6 +249,13 @@ class Prefetcher:
         finally:
             plan.finish(job)
         self._start_jobs(plan)
+
+    def _is_paced(self, plan: PrefetchPlan) -> bool:
+        """Return whether the plan's jobs could waste the allowance of a host that has responded with 429."""
+        if not self._pacer.is_slowed:
+            return False
+        is_free = plan.is_certain() or plan.last_source in (SourceKind.PEER, SourceKind.BUCKET)
+        return self._pacer.is_paused or not is_free
 
     async def _prefetch(self, plan: PrefetchPlan, job: Job) -> None:
         """Raises Unresponsive and StoreError."""

@@ -34,7 +34,7 @@ from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
 from p2pmods.proxy.fetch.peers.head_start import Contest, HeadStart
 from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
-from p2pmods.sources.upstream.errors import PolicyRefusal
+from p2pmods.sources.upstream.errors import PolicyRefusal, Postponed
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe, unless_redundant
 from p2pmods.sources.upstream.proxy.client_env import client_env_for
@@ -473,6 +473,8 @@ class Search:
         """
         peers, started = self._directory_peers(), trio.current_time()
         if peers is None or not self._is_zip or not isinstance(self.upstream_error, Unavailable):
+            return None
+        if isinstance(self.upstream_error, Postponed):  # A command that joins this search would wait for nothing.
             return None
         if started >= self._sources.last_wait_timeout + self.limits.outage_duration:
             while trio.current_time() < started + self.limits.peer_download_wait:

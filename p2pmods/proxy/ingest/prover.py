@@ -25,7 +25,7 @@ from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.singleflight import SharedWork, Singleflight
-from p2pmods.base.concurrency.waiting_clients import timeout_unless_client_waits
+from p2pmods.base.concurrency.waiting_clients import as_waiting_client, timeout_unless_client_waits
 from p2pmods.base.errors import (
     NotFound,
     PeerError,
@@ -33,6 +33,7 @@ from p2pmods.base.errors import (
     SourceError,
     StoreError,
     SumdbError,
+    Unavailable,
     describe_error,
 )
 from p2pmods.base.util.bounded_dict import BoundedDict
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.ingest.limits import ProofLimits
     from p2pmods.sources.sumdb_client.interface import Proof, SumdbClient
+    from p2pmods.sources.upstream.proxy.pacing import Pacer
     from p2pmods.store.store import Store, StoredFile
     from p2pmods.store.trust.file_verification import VerifiedFile
 
@@ -61,6 +63,7 @@ if TYPE_CHECKING:
 REQUIRED_PROOF_TIMEOUT: Final = 60.0
 GO_HEAD_TIMEOUT: Final = 3.0  # Seconds that `prove_all` waits for the tiles of the `go` command's tree head.
 MAX_TRACKED_FAILURES: Final = 10_000  # Module versions whose failed lookups are counted.
+MAX_POSTPONEMENTS: Final = 3  # Rate limits that one background lookup may meet before that counts as a failure.
 _LOOKUP_ERRORS: Final = (SourceError, SumdbError)
 
 log = structlog.get_logger()
@@ -106,10 +109,12 @@ class Prover:
         privacy: Privacy,
         nursery: Tasks,
         limits: ProofLimits,
+        pacer: Pacer,
         record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
         record_directories: Sequence[Path] = (),
     ) -> None:
         self._limits = limits
+        self._pacer = pacer
         self.module_cache_paths = PublicPaths(store, privacy, record_directories)
         self._store = store
         self._sumdb = sumdb
@@ -139,6 +144,36 @@ class Prover:
         with fail_fast(math.inf):  # The checksum database client chooses its own fallbacks.
             return self._singleflight.start(module, partial(self._prove, module))
 
+    async def prove_in_turn(self, module: ModuleVersion) -> Proof:
+        """Look up a record at the pace of background work. Raises SourceError and SumdbError."""
+        postponements = 0
+        while True:
+            try:
+                async with self._pacer.turn(unless=lambda: self._sumdb.cached_proof(module) is not None):
+                    return await self.start(module).wait()
+            except Unavailable:
+                postponements += 1
+                if not self._pacer.is_slowed or postponements > MAX_POSTPONEMENTS:
+                    raise
+
+    async def prove_for_command(self, module: ModuleVersion) -> Proof:
+        """Look up a record for a p2pmods command, which waits for a rate limit but not for an outage.
+
+        The caller must set a timeout. Raises SourceError and SumdbError.
+        """
+        try:
+            return await self.start(module).wait()
+        except Unavailable:
+            if not self._pacer.is_paused:
+                raise
+        with as_waiting_client():
+            return await self.start(module).wait()
+
+    @property
+    def _defers_lookups(self) -> bool:
+        """Whether a download should leave its lookup to the queue."""
+        return self._foreground.is_burst or not self._pacer.has_room
+
     def cached_hashes(self, key: FileKey) -> list[ExpectedHash]:
         """Return the expected hashes of `key` if its proof is cached, without a lookup."""
         proof = self._sumdb.cached_proof(key.module) if self.needs_proof(key) else None
@@ -159,7 +194,7 @@ class Prover:
             return []
         proof = self._sumdb.cached_proof(key.module)
         urgent = is_required or is_toolchain(key.module.path)
-        if proof is None and (urgent or not self._foreground.is_burst):
+        if proof is None and (urgent or not self._defers_lookups):
             with (
                 timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT)
                 if urgent
@@ -178,12 +213,12 @@ class Prover:
     def on_fetch_started(self, key: FileKey) -> None:
         """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
         self.record_fetch()
-        if not self._foreground.is_burst:
+        if not self._defers_lookups:
             self._nursery.start_soon(self._start_unless_burst, key)
 
     async def _start_unless_burst(self, key: FileKey) -> None:
         # By now the downloads that started together with this one have been counted too.
-        if not self._foreground.is_burst and self.needs_proof(key):
+        if not self._defers_lookups and self.needs_proof(key):
             self.start(key.module)
 
     def store_record(self, key: FileKey) -> None:
@@ -219,7 +254,7 @@ class Prover:
         async def prove(module: ModuleVersion) -> None:
             async with limiter:
                 with suppress(*_LOOKUP_ERRORS):
-                    await self.start(module).wait()
+                    await self.prove_for_command(module)
 
         with trio.move_on_after(timeout):
             async with trio.open_nursery() as nursery:
@@ -423,7 +458,7 @@ class Prover:
             try:
                 await self._ask_home(module)
                 with suppress(NotFound):
-                    await self.start(module).wait()
+                    await self.prove_in_turn(module)
             except StoreError:
                 raise
             except Exception as error:  # Not even a bug, which has been logged, may block the queue.

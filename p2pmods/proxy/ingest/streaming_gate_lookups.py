@@ -16,10 +16,10 @@ from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.errors import PeerError, SourceError, SumdbError
 from p2pmods.mesh.transfer import streaming_gate as gates
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
-from p2pmods.proxy.ingest.prover import expected_hash_for
+from p2pmods.proxy.ingest.prover import Prover, expected_hash_for
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Iterator
 
     from p2pmods.base.concurrency.singleflight import SharedWork
     from p2pmods.base.concurrency.supervision import Tasks
@@ -76,7 +76,7 @@ class RecordFinder(Protocol):
 class StreamProver:
     """Creates a StreamingGate for each zip download, and opens it once the zip's record is verified.
 
-    `wait_idle` returns when the current burst of downloads is over.
+    With a `queue`, a lookup for which no peer is waiting is background work.
     """
 
     def __init__(
@@ -84,13 +84,13 @@ class StreamProver:
         records: RecordFinder,
         nursery: Tasks,
         *,
-        wait_idle: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        queue: Prover | None = None,
         limits: ProofLimits,
     ) -> None:
         self._limits = limits
         self._records = records
         self._nursery = nursery
-        self._wait_idle = wait_idle
+        self._queue = queue
         self._limiter = trio.CapacityLimiter(self._limits.max_in_flight)
 
     def new_gate(self, mesh: Mesh, key: FileKey) -> StreamingGate:
@@ -129,14 +129,17 @@ class StreamProver:
             raise
 
     async def _prove_when_idle(self, gate: StreamingGate, key: FileKey) -> None:
-        """Look up the record when the burst is over and a slot is free, or as soon as a peer waits for the zip."""
+        """Look up the record when the burst is over and its turn has come, or as soon as a peer waits for it."""
         is_done = False
 
         async def prove_in_background(scope: trio.CancelScope) -> None:
             nonlocal is_done
-            await self._wait_idle()
             async with self._limiter:
-                await self._prove(gate, key)
+                if self._queue is None:
+                    await self._prove(gate, key)
+                else:
+                    await self._queue.wait_idle()
+                    await _decide(gate, key, self._queue.prove_in_turn(key.module))
             is_done = True
             scope.cancel()
 
@@ -150,10 +153,14 @@ class StreamProver:
     async def _prove(self, gate: StreamingGate, key: FileKey, record: ProviderRecordRequest | None = None) -> None:
         if record is not None:
             await record.get()
-        try:
-            proof = await self._records.start(key.module).wait()
-        except Exception as error:  # Any failure means that there is no proof, even a bug (which has been logged).
-            log.debug("cannot verify the download; not streaming it to peers", file=str(key), reason=str(error))
-            gate.close("the checksum database is unreachable or has no record of it")
-        else:
-            gate.set_expected_hash(expected_hash_for(key, proof))
+        await _decide(gate, key, self._records.start(key.module).wait())
+
+
+async def _decide(gate: StreamingGate, key: FileKey, lookup: Awaitable[Proof]) -> None:
+    try:
+        proof = await lookup
+    except Exception as error:  # Any failure means that there is no proof, even a bug (which has been logged).
+        log.debug("cannot verify the download; not streaming it to peers", file=str(key), reason=str(error))
+        gate.close("the checksum database is unreachable or has no record of it")
+    else:
+        gate.set_expected_hash(expected_hash_for(key, proof))

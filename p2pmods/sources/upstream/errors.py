@@ -90,6 +90,10 @@ class Abandoned(UpstreamUnavailable):
     """No client is waiting for the request, and it has stalled or is sure to fail."""
 
 
+class Postponed(UpstreamUnavailable):
+    """No command needs the request, and the host has recently responded with 429."""
+
+
 class Unreachable(UpstreamUnavailable):
     """The upstream could not be reached: DNS or the connection failed, it timed out, or a captive portal answered."""
 
@@ -103,6 +107,10 @@ class Unresponsive(Unreachable):
         """Set `host`, and return this error."""
         self.host = host
         return self
+
+
+class RateLimited(Unresponsive):
+    """The host will serve the request only after a long wait. That is no outage, but other sources go first."""
 
 
 class UnknownHost(Unreachable):

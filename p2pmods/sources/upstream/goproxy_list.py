@@ -136,6 +136,8 @@ class Upstream:
     ) -> None:
         self._privacy = privacy
         self._client = client
+        self.download_pacer = client.download_pacer
+        self.lookup_pacer = client.lookup_pacer
         self._vcs = vcs
         self.reachability = reachability
         self._degraded_until = -math.inf

@@ -69,6 +69,11 @@ class UpstreamLimits:
     retry_delay: float = 0.25  # before the second attempt; it then doubles, with jitter
     max_retry_delay: float = 5.0
     max_retry_after: float = 10.0  # a request fails instead of waiting for a longer Retry-After
+    max_rate_limit_delay: float = 60.0  # the same after a 429, for a request that has no other source
+    # The pace of background requests to one host, per second. The 1,400 that follow a large build take two minutes.
+    background_rate: float = 12.0
+    background_burst: float = 100.0  # enough for a small project
+    min_pause: float = 1.0  # of guesses and background work after a 429; it doubles while the host accepts nothing
     max_redirects: int = 10  # the same as in net/http
     max_concurrent_requests: int = 32  # per host, for everything except zips
     # The share of `max_concurrent_requests` that peers may use, so that the user's own builds always get a slot.

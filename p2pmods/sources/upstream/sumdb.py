@@ -13,6 +13,7 @@ from p2pmods.base.concurrency.request_context import is_fail_fast
 from p2pmods.base.errors import NotFound
 from p2pmods.go.gomod.goproxy import ProxyStep
 from p2pmods.sources.upstream.errors import (
+    Postponed,
     StepFailures,
     Unresponsive,
     UpstreamFailed,
@@ -63,7 +64,7 @@ class SumdbAccess:
         route = await self._route(name, url)
         try:
             return await self._get_endpoint(route, endpoint)
-        except NotFound:
+        except (NotFound, Postponed):
             raise
         except UpstreamFailed:
             if self._routes.get((name, url)) is route:
@@ -117,7 +118,7 @@ class SumdbAccess:
                     raise UpstreamNotFound(step.kind, "not a proxy")
                 await self._check_support(step, name)
             except UpstreamFailed as error:
-                if isinstance(error, Unresponsive) and is_fail_fast():
+                if isinstance(error, Postponed) or (isinstance(error, Unresponsive) and is_fail_fast()):
                     raise
                 failures.add(error, direct=step.kind == "direct")
                 if not (step.fall_through_any or isinstance(error, NotFound)):

@@ -214,14 +214,14 @@ async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_f
         await release.wait()
         await send(exchange)
 
-    world.upstream.fault(f"/{first.path}/@v/v1.0.0.info", delayed)
+    world.upstream.fault(f"/{first.path}/@v/v1.0.0.mod", delayed)
     cache = world.directory / "cache"
     if is_in_module_cache:  # The node could store these files without a download, and would then look them up.
         fill_module_cache(world, cache, SECRET)
     node = await cluster.start("ann", replicate="own", module_cache=str(cache))
     lists = dict.fromkeys(("private", "no_proxy", "no_sumdb"), "corp.example")
     await add_project(world, node, first, SECRET, WIDGET, private=[lists])
-    await wait_until(lambda: world.request_count(f"{first.path}/@v/v1.0.0.info"))
+    await wait_until(lambda: world.request_count(f"{first.path}/@v/v1.0.0.mod"))
     session = await node.control("POST", "sessions", {"private": []})
     assert (await node.get(f"/{session['token']}/{SECRET.path}/@v/list")).status_code == 200
     await node.control("DELETE", f"sessions/{session['token']}")

@@ -87,7 +87,7 @@ async def test_rate_limited_prefetches_do_not_fail_the_build(world: World) -> No
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "mod") == 200
         world.upstream.fault(".mod", faults.status(429), times=100)
-        await command.wait_prefetched(1)
+        await wait_until(lambda: world.request_count(".mod") > 1)
         world.upstream.clear_faults()
         assert {await command.get(module, "mod") for module in modules} == {200}
 

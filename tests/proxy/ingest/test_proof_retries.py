@@ -14,6 +14,7 @@ from p2pmods.base.errors import NotFound, Refused, SumdbError, Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.proxy.ingest.prover import Prover
+from p2pmods.sources.upstream.proxy.pacing import Pacer
 from tests.privacy import FixedPrivacy
 from tests.store.opening import open_store
 from tests.store.samples import put
@@ -62,6 +63,7 @@ async def test_failed_lookups_back_off(
             unused,
             unused,
             Foreground(2, 20, lambda: False),
+            pacer=Pacer(),
             privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(),

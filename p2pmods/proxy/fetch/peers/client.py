@@ -479,15 +479,15 @@ class PeerFetcher:
     async def wait_verified(self, result: FetchResult, incoming: IncomingFile) -> bool:
         """Wait until a zip that was downloaded under a lease is verified, and return whether that succeeded.
 
-        Verification waits for the current burst of downloads to end, unless a peer requests the zip or too many zips
-        are waiting.
+        Verification is background work, unless a peer requests the zip or too many zips are waiting.
         """
         gate = incoming.gate
         gate.set_computed_hash(result.h1)
         slots = self._deferred_in_memory if result.size <= MAX_IN_MEMORY else self._deferred_on_disk
         if slots.available_tokens:
             async with slots:
-                await race([Attempt(self._prover.wait_idle, 0), Attempt(gate.wait_for_waiter)])
+                events: list[Attempt[object]] = [Attempt(gate.wait_decided, 0), Attempt(gate.wait_for_waiter)]
+                await race(events)
         with trio.move_on_after(self._limits.lease_proof_timeout):
             gate.note_waiter()
             return await gate.wait_decided()

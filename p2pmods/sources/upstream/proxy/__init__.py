@@ -8,6 +8,7 @@ Start with `client.py`, which follows a request through retries and redirects. T
   schedule retries.
 - `hosts.py` limits the concurrency for each host. `host_liveness.py` checks whether it responds while another program
   waits for it, and `outage_probe.py` detects the end of an outage.
-- `goauth.py` and `client_env.py` provide credentials, and `anonymous_request_rules.py` keeps them out of requests for
-  peers.
+- `pacing.py` spreads out background work, and `rate_limit_wait.py` lets a command sit out a 429.
+- `goauth.py` and `client_env.py` provide credentials, `credentials.py` chooses among them, and
+  `anonymous_request_rules.py` keeps them out of requests for peers.
 """

@@ -4,9 +4,9 @@ A request passes through these layers of `ProxyClient`, from the outside in:
 
 1. `_request` waits for a concurrency slot, and a background zip also for the uplink. It checks the host's circuit
    breaker, finds the credentials, and records the result.
-2. `_retry` repeats it with backoff after temporary failures. A zip resumes where it stopped.
-3. `_attempt` reconnects if the request stalls, and `_authenticate` repeats it with other credentials after a 4xx
-   response.
+2. `_retry` repeats it with backoff after temporary failures and rate limits. A zip resumes where it stopped.
+3. `_attempt` reconnects if the request stalls, and `RequestCredentials` repeats it with other credentials after a
+   4xx response.
 4. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
 
 Most timeouts are suspended while a client is waiting (see `base/concurrency/waiting_clients.py`). That does not apply
@@ -20,7 +20,6 @@ import os
 import random
 import time
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -31,7 +30,6 @@ from p2pmods.base.concurrency.request_context import is_fail_fast, is_for_guest
 from p2pmods.base.concurrency.waiting_clients import (
     abandon_unless_needed,
     has_waiting_client,
-    record_personal_failure,
     timeout_unless_client_waits,
     watch_for_stall,
 )
@@ -41,10 +39,11 @@ from p2pmods.go.gomod.server_url import parse_url
 from p2pmods.sources.upstream.errors import (
     Abandoned,
     CaptivePortal,
+    Postponed,
+    RateLimited,
     Unreachable,
     Unresponsive,
     UpstreamFailed,
-    UpstreamRefused,
     UpstreamUnavailable,
 )
 from p2pmods.sources.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
@@ -55,13 +54,15 @@ from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
     carries_credentials,
     credentials_refusal,
 )
-from p2pmods.sources.upstream.proxy.client_env import current_client_env
-from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers, find_credentials, url_prefix_for
+from p2pmods.sources.upstream.proxy.credentials import RequestCredentials, spare_rejected_login
+from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers
 from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.sources.upstream.proxy.hosts import HostStatistics, UpstreamHost
 from p2pmods.sources.upstream.proxy.link import DEFAULT_ROUND_TRIP
+from p2pmods.sources.upstream.proxy.pacing import Pacer
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool
 from p2pmods.sources.upstream.proxy.ranges import RemoteZip
+from p2pmods.sources.upstream.proxy.rate_limit_wait import RateLimitWait, postpone_if_paused
 from p2pmods.sources.upstream.proxy.request import GaveWay, UpstreamRequest
 from p2pmods.sources.upstream.proxy.response_classification import (
     MAX_ERROR_BODY,
@@ -71,6 +72,7 @@ from p2pmods.sources.upstream.proxy.response_classification import (
     Retryable,
     raise_for_status,
     refusal_type,
+    retry_after,
 )
 from p2pmods.sources.upstream.proxy.retries import RetrySchedule
 from p2pmods.sources.upstream.proxy.transfer import BodyStarted, RangeProbe, Transfer
@@ -132,8 +134,11 @@ class ProxyClient:
         self.last_success: float | None = None  # the Unix time at which any host last delivered a file
         self._pool = ConnectionPool(environ, self.limits.idle_timeout)
         self.uplink = Uplink()
+        self.download_pacer = Pacer()
+        self.lookup_pacer = Pacer()
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
+        self._credentials = RequestCredentials(self._goauth, self.host_checker)
         self._anonymity = AnonymityRules(self._pool, self._goauth, public_peers=public_peers)
         self._random = random_fraction
         self._clock = clock
@@ -220,7 +225,7 @@ class ProxyClient:
         client_env: ClientEnvironment | None,
     ) -> None:
         url = parse_request_url(base, path, {})
-        goauth = self._goauth_for(url, client_env)
+        goauth = self._credentials.goauth_for(url, client_env)
         host = self._host(url.authority)
         if (anonymous or is_for_guest()) and not self.is_anonymous(base):
             raise credentials_refusal(url)
@@ -228,6 +233,11 @@ class ProxyClient:
         # Fail fast now, before waiting for a slot.
         _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
+        if kind is not ResourceKind.SUMDB:
+            self.download_pacer.hosts.add(host.allowance)
+        elif "lookup/" in path or host.allowance.pause:  # Any proxy is asked whether it serves the database.
+            self.lookup_pacer.hosts.add(host.allowance)
+        postpone_if_paused(request)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
                 request.priority = ZipPriority(self.uplink)
@@ -246,7 +256,7 @@ class ProxyClient:
         """Check that the request may be sent, add its credentials, and return when it started."""
         url, anonymous = request.url, request.anonymous
         request.charge_guests(requests=1)
-        _spare_rejected_login(url)
+        spare_rejected_login(url)
         started = trio.current_time()
         if anonymous and self.reachability.is_in_outage(url.authority):
             raise Unreachable(url.name, "unreachable")
@@ -257,7 +267,7 @@ class ProxyClient:
             has_proxy = self._pool.proxy_for(url) is not None
             watchdog = self.host_checker.watchdog(url, is_peer_controlled=has_proxy)
             await _await_or_unresponsive(url, watchdog.watch(check))
-        elif credentials := await self._credentials(url, request.goauth):
+        elif credentials := await self._credentials.find(url, request.goauth):
             request.url = parse_request_url(base, request.path, credentials)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
@@ -269,7 +279,7 @@ class ProxyClient:
     def _recording(self, request: UpstreamRequest, started: float) -> Iterator[None]:
         try:
             yield
-        except Abandoned:  # It says nothing about the host.
+        except (Abandoned, Postponed, RateLimited):  # The host has not failed.
             raise
         except UpstreamFailed as error:
             self._record_result(request, error, started)
@@ -309,7 +319,7 @@ class ProxyClient:
     async def sends_credentials(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
         """Return whether requests to the proxy at `base` carry credentials for it. Raises UpstreamFailed."""
         url = parse_request_url(base, "", {})
-        credentials = await self._credentials(url, self._goauth_for(url, client_env))
+        credentials = await self._credentials.find(url, self._credentials.goauth_for(url, client_env))
         return carries_credentials(base, credentials)
 
     async def is_internal(self, base: str) -> bool:
@@ -381,6 +391,8 @@ class ProxyClient:
         self._network_changed_at = trio.current_time()
         self.reachability.network_changed()
         self._pool.network_changed()
+        for pacer in (self.download_pacer, self.lookup_pacer):  # Other hosts may serve their jobs from now on.
+            pacer.hosts.clear()
         for host in self._hosts.values():
             host.link.reset()
 
@@ -392,29 +404,6 @@ class ProxyClient:
         if authority not in self._hosts:
             self._hosts[authority] = UpstreamHost(authority, self.limits)
         return self._hosts[authority]
-
-    def _goauth_for(self, url: RequestUrl, client_env: ClientEnvironment | None) -> GoAuth:
-        """Return the credentials of `client_env`, of the command if the node's were rejected, or else the node's."""
-        if client_env is not None:
-            return client_env.goauth
-        command = current_client_env()
-        if command is not None and url.authority in command.hosts_needing_login:
-            return command.goauth
-        return self._goauth
-
-    async def _credentials(self, url: RequestUrl, goauth: GoAuth) -> Mapping[str, Headers]:
-        """Return the credentials for the user's own requests to `url`, keyed by URL prefix.
-
-        A slow GOAUTH command may be waiting for the network, so this checks in the meantime whether the host
-        responds. Raises Unresponsive or UpstreamRefused.
-        """
-        if url.scheme != "https":
-            return {}
-        try:
-            known = goauth.cached()
-            return await self.host_checker.run_checked(url, goauth.prepare) if known is None else known
-        except ValueError as error:
-            raise UpstreamRefused("GOAUTH", str(error)) from error
 
     def _record_result(self, request: UpstreamRequest, error: UpstreamFailed | None, started: float) -> None:
         authority, now = request.url.authority, trio.current_time()
@@ -445,21 +434,26 @@ class ProxyClient:
         The `go` command never requests a range, so a plain request has the last word if a range request fails.
         """
         retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
+        rate_limit = RateLimitWait(request, self.limits, self._random)
         is_last = False
         while True:
             try:
                 async with request.host.concurrency.slots:
                     request.check_priority()
+                    postpone_if_paused(request)
                     with _noting_throttling(request, retries):
                         return await self._attempt(request)
             except Retryable as retryable:
+                if rate_limit.applies_to(retryable):
+                    await rate_limit.wait(retryable)
+                    continue
                 if not is_last and await self._back_off(request, retries, retryable):
                     continue
                 if is_last or not request.is_ranged:
                     raise retryable.error from retryable
                 request.transfer.give_up_ranges(retryable.error)
             except UpstreamFailed as error:
-                if is_last or not request.is_ranged or isinstance(error, Abandoned):
+                if is_last or not request.is_ranged or isinstance(error, (Abandoned, Postponed)):
                     raise
                 request.transfer.give_up_ranges(error)
             retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
@@ -467,6 +461,8 @@ class ProxyClient:
 
     async def _back_off(self, request: UpstreamRequest, retries: RetrySchedule, retryable: Retryable) -> bool:
         """Wait for the next attempt, or return False if there should be none."""
+        if request.status == 429 and (retryable.delay or request.is_optional):
+            return False  # Its fallback is faster.
         error = retryable.error
         now = trio.current_time()
         client_is_waiting = has_waiting_client() and not request.anonymous
@@ -518,7 +514,7 @@ class ProxyClient:
                 if shortcut is not None:
                     with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
                         return await self._exchange(request, shortcut)
-                return await self._authenticate(request)
+                return await self._credentials.authenticate(request, self._exchange)
 
     @contextmanager
     def _until_stalled(self, request: UpstreamRequest) -> Iterator[None]:
@@ -531,66 +527,14 @@ class ProxyClient:
             if abandon_unless_needed():
                 raise Abandoned(request.url.name, "the download had stalled, and its command has ended")
 
-    async def _authenticate(self, request: UpstreamRequest) -> None:
-        """Send the request until the upstream accepts its credentials, or there are no others."""
-        is_repeated = False
-        while True:
-            try:
-                try:
-                    await self._exchange(request)
-                finally:
-                    if is_repeated:
-                        await request.goauth.confirm(request.url.full_url, request.status)
-            except UpstreamFailed:
-                is_repeated = await self._renew_credentials(request) or await self._use_command_credentials(request)
-                if not is_repeated:
-                    _record_login(request)
-                    raise
-            else:
-                _record_login(request)
-                return
-
-    async def _use_command_credentials(self, request: UpstreamRequest) -> bool:
-        """After a 401, switch to the GOAUTH and netrc of the command. Return whether they have other credentials.
-
-        The user may have renewed a token in that shell since the node started.
-        """
-        client_env = current_client_env()
-        if request.status != 401 or not request.uses_goauth or client_env is None:
-            return False
-        if request.goauth is client_env.goauth:
-            return False
-        client_env.hosts_needing_login.add(request.url.authority)
-        request.goauth = client_env.goauth
-        request.may_renew_credentials = True
-        known = await self._credentials(request.url, request.goauth)
-        credentials = find_credentials(known, url_prefix_for(request.url.full_url))
-        is_untried = credentials != request.url.credentials
-        request.url = replace(request.url, credentials=credentials)
-        return is_untried or await self._renew_credentials(request)
-
-    async def _renew_credentials(self, request: UpstreamRequest) -> bool:
-        """After a 4xx response, ask GOAUTH once for new credentials, like cmd/go/internal/web.get.
-
-        Returns False if there are none.
-        """
-        head = request.head
-        if not request.may_renew_credentials or head is None or not 400 <= head.status < 500:
-            return False
-        request.may_renew_credentials = False
-        started = trio.current_time()
-        credentials = await request.goauth.renew(request.url.full_url, head, request.url.credentials)
-        request.deadline += trio.current_time() - started
-        if credentials is None:
-            return False
-        request.url = replace(request.url, credentials=credentials)
-        return True
-
     async def _exchange(self, request: UpstreamRequest, shortcut: RequestUrl | None = None) -> None:
         """Send the request, to `shortcut` if given, follow redirects, and receive the final response."""
         url, request.head = shortcut or request.url, None
         servers: list[str] = []
         is_public = request.is_public
+        sent_at, connections = trio.current_time(), request.host.concurrency.slots.in_use
+        if request.is_optional:
+            request.host.allowance.charge()
         for _ in range(self.limits.max_redirects + 1):
             connection, head = await self._send(request, url)
             servers.append(connection.server)
@@ -599,6 +543,10 @@ class ProxyClient:
                 request.is_signed = "?" in url.target
                 request.redirect_target = None if url is request.url else url.target
                 if head.status not in REDIRECTS:
+                    if head.status == 429:
+                        self._pause(request, retry_after(head), connections)
+                    else:
+                        request.host.allowance.record_accepted(sent_at=sent_at)
                     request.servers = servers if is_public else None
                     request.transfer.redirect = None if url is request.url else url
                     await self._receive_body(request, head, connection)
@@ -615,6 +563,12 @@ class ProxyClient:
                 check = partial(self._anonymity.check_redirect, url)
                 await _await_or_unresponsive(url, self._watchdog(request, url).watch(check))
         raise UpstreamUnavailable(request.url.name, f"stopped after {self.limits.max_redirects} redirects")
+
+    def _pause(self, request: UpstreamRequest, seconds: float, connections: int) -> None:
+        allowance = request.host.allowance
+        if not allowance.is_slowed:
+            log.info("upstream rate limit reached", upstream=request.url.name, retry_after_s=seconds)
+        allowance.record_rejected(seconds, connections=connections)
 
     @contextmanager
     def _deadline(self, request: UpstreamRequest, seconds: float) -> Iterator[None]:
@@ -755,25 +709,6 @@ def _noting_throttling(request: UpstreamRequest, retries: RetrySchedule) -> Iter
         if request.is_throttled(retryable.error):
             retries.record_throttled(now=trio.current_time())
         raise
-
-
-def _record_login(request: UpstreamRequest) -> None:
-    """Record whether the upstream has accepted the last credentials that the request could try."""
-    client_env = current_client_env()
-    refusing = set() if client_env is None else client_env.hosts_refusing_login
-    if request.status == 401:
-        record_personal_failure()
-        refusing.add(request.url.authority)
-    else:
-        refusing.discard(request.url.authority)
-
-
-def _spare_rejected_login(url: RequestUrl) -> None:
-    """Raise Abandoned for a prefetch or lookup that would send a command's rejected login again."""
-    client_env = current_client_env()
-    if client_env is not None and url.authority in client_env.hosts_refusing_login and not has_waiting_client():
-        abandon_unless_needed()
-        raise Abandoned(url.name, "not requested, because the credentials were rejected")
 
 
 def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:

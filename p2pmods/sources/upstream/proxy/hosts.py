@@ -18,6 +18,7 @@ from p2pmods.base.errors import NotFound
 from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.net.streams import TCP_DEAD_TIMEOUT, certificate_code
 from p2pmods.sources.upstream.proxy.link import LinkEstimate
+from p2pmods.sources.upstream.proxy.pacing import Allowance
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -201,6 +202,7 @@ class UpstreamHost:
         self.probe_slots = RequestSlots(limits.max_concurrent_zip_probes)
         shared = limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
         self.concurrency = AdaptiveConcurrency(shared + 2 * limits.reserved_requests)
+        self.allowance = Allowance(limits)
         self.hedge_limiter = trio.CapacityLimiter(limits.max_hedged_requests)
         self.hedge_delay = limits.hedge_delay
         self.link = LinkEstimate(limits.max_concurrent_zips)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.request_context import current_context, is_for_guest
+from p2pmods.base.concurrency.waiting_clients import current_waiters
 from p2pmods.sources.upstream.errors import (
     Unreachable,
     UpstreamFailed,
@@ -72,6 +73,12 @@ class UpstreamRequest:
     def is_chosen_by_others(self) -> bool:
         """Whether the request is for a peer or a guest."""
         return self.anonymous or is_for_guest()
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether no command depends on the request. A peer can send an anonymous request itself."""
+        waiters = current_waiters()
+        return self.anonymous or (waiters is not None and not waiters.is_needed())
 
     @property
     def slots(self) -> AbstractAsyncContextManager[object]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
@@ -130,19 +131,24 @@ def raise_for_status(
         raise refusal(source, reason, status=status)
     error = UpstreamUnavailable(source, reason, status=status)
     if status in _TRANSIENT:
-        raise Retryable(error, delay=_retry_after(head))
+        raise Retryable(error, delay=retry_after(head))
     raise error
 
 
-def _retry_after(head: ResponseHead) -> float:
+def retry_after(head: ResponseHead) -> float:
     """Return Retry-After in seconds, or 0 if it is missing or invalid. A date is relative to the Date header."""
     value = head.headers.get("retry-after", "").strip()
     if value.isascii() and value.isdigit() and len(value) < 10:
         return float(value)
     with suppress(ValueError, TypeError, OverflowError):
-        until = parsedate_to_datetime(value) - parsedate_to_datetime(head.headers.get("date", ""))
-        return max(until.total_seconds(), 0.0)
+        now = _parse_http_date(head.headers["date"]) if "date" in head.headers else datetime.now(UTC)
+        return max((_parse_http_date(value) - now).total_seconds(), 0.0)
     return 0.0
+
+
+def _parse_http_date(text: str) -> datetime:
+    date = parsedate_to_datetime(text)
+    return date.replace(tzinfo=date.tzinfo or UTC)
 
 
 def error_detail(content_type: str, body: bytes) -> str:
