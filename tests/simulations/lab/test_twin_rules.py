@@ -191,3 +191,12 @@ def test_a_member_has_one_spare_clone_and_may_make_up_for_one_until_the_next_cle
         it for it in judge([spends, saves, saves, spends, spends, saves, cleans, spends]) if it.check == TRAFFIC
     ]
     assert [number for number, result in enumerate(results) if result.failure] == [4, 7]
+
+
+def test_on_the_git_route_only_the_first_history_after_a_clean_may_arrive_twice() -> None:
+    update = replace(get("main", NEWER, NEWER), via=Via.GIT)
+    doubles = replace(update, twin_bytes=21_000_000, member_bytes=42_000_000)
+    triples = replace(doubles, member_bytes=63_000_000)
+    cleans = replace(update, pairs=[replace(update.pairs[0], line="go clean -modcache")])
+    results = [it for it in judge([doubles, cleans, doubles, doubles, cleans, triples]) if it.check == TRAFFIC]
+    assert [number for number, result in enumerate(results) if result.failure] == [0, 3, 5]
