@@ -152,7 +152,6 @@ class PrefetchPlan:
         self._answered_at = math.inf  # when the latest request ended
         self._early_zips = 0  # zips that the command's requests for go.mod files have announced
         self._running_zips = 0
-        self._project_share = 0.0  # the share of the project's zips that the command has requested
         self._unprocessed: deque[Job] = deque()  # requests whose consequences are not in the queues yet
         self._certain = _Queue(math.inf)
         self._likely = {kind: _Queue() for kind in BUDGET_PER_REQUEST}  # the project's files
@@ -329,12 +328,8 @@ class PrefetchPlan:
 
     def _after_zip(self, key: FileKey) -> None:
         self._add_metadata(key.module)
-        zips = self._likely[FileKind.ZIP]
         if self.intent.loads_all:
-            zips.budget += BUDGET_PER_REQUEST[FileKind.ZIP]
-        elif key in zips.added:  # The more of the project it has needed, the more likely it needs the rest.
-            self._project_share += 1 / len(zips.added)
-            zips.budget += self._guesses_per_request * self._project_share
+            self._likely[FileKind.ZIP].budget += BUDGET_PER_REQUEST[FileKind.ZIP]
         if key in self._guessed.added:
             self._guessed.budget += BUDGET_PER_GUESS
         if self._added or not self.intent.loads_all:
@@ -375,11 +370,7 @@ class PrefetchPlan:
 
     def _expect_imports(self, module: ModuleVersion) -> None:
         self._certain.add(Requirements(module))
-        self._required.budget += self._guesses_per_request
-
-    @property
-    def _guesses_per_request(self) -> float:
-        return min(self.round_trip / GUESS_COST, BUDGET_PER_REQUEST[FileKind.ZIP])
+        self._required.budget += min(self.round_trip / GUESS_COST, BUDGET_PER_REQUEST[FileKind.ZIP])
 
     def _follow_graph(self, key: FileKey, mod: ModFile) -> None:
         if (key in self._unpruned or not mod.is_pruned) and len(self._unpruned) < MAX_PLANNED:

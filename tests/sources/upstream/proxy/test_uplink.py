@@ -125,6 +125,14 @@ async def test_queued_background_downloads_do_not_start_during_a_command_on_a_fu
         assert link.requested == [300_000] * 3
 
 
+async def test_a_download_is_not_interrupted_on_a_fast_link(autojump_clock):
+    link = Link(300, 0.005)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.background, 8_000_000)
+        await link.command([7_000_000])
+    assert link.requested.count(8_000_000) == 1
+
+
 async def test_background_downloads_use_a_link_that_latency_leaves_idle(autojump_clock):
     link = Link(500, 0.15)
     async with trio.open_nursery() as nursery:
