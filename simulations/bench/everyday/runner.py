@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from simulations.bench.everyday.site import Laptop, Site
     from simulations.bench.workspace import Proxy, Workspace
 
-_SETTLE_TIMEOUT: Final = 120.0
+_SETTLE_TIMEOUT: Final = 300.0
 _BACKGROUND_TIMEOUT: Final = 600.0
 _QUIET_DURATION: Final = 10.0  # Seconds without an upstream request after which the background work is over.
 _PEAK_WINDOW: Final = 10.0
