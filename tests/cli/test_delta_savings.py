@@ -36,7 +36,7 @@ MOD_H1 = hash_go_mod(f"module {NEW.path}\n".encode())
 @pytest.fixture
 def world(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
     """Publish both versions behind a link that seems so slow that a delta pays, however busy the machine is."""
-    monkeypatch.setattr(LinkEstimate, "rate", lambda self, share: 1e4)
+    monkeypatch.setattr(LinkEstimate, "rate", lambda self, share=1.0: 1e4)
     for module, data in ZIPS.items():
         world.upstream.add(module, data)
         world.log.add(module, zip_h1(module, data), MOD_H1)
