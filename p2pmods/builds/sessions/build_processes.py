@@ -27,12 +27,12 @@ from p2pmods.builds.sessions.client_process import (
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from p2pmods.builds.buildcache.gocache import GoCache
     from p2pmods.go.gocmd.arguments import GoCommand
 
-_TOOL: Final = re.compile(r"(compile|asm|cgo|link|vet)(\.exe)?")
+_TOOL: Final = re.compile(r"(compile|asm|cgo|link|vet|git)(\.exe)?")
 _BUILT_PROGRAM: Final = re.compile(r"go-build\d+[/\\]b\d+[/\\]exe[/\\]|[0-9a-f]{64}-d[/\\]")
 # Margin in seconds. A process's creation time is derived from the boot time, which is rounded to seconds, as are some
 # file times.
@@ -90,10 +90,14 @@ class BuildScanner:
     """Scans the process table and reports each build once. Not thread-safe.
 
     `environ` is used for processes whose environment the operating system hides. With a `timeout`, a command whose
-    directory does not respond within that many seconds is left for a later scan.
+    directory does not respond within that many seconds is left for a later scan. `counts` selects the commands
+    that are reported as builds.
     """
 
-    def __init__(self, environ: Mapping[str, str], timeout: float | None = None) -> None:
+    def __init__(
+        self, environ: Mapping[str, str], timeout: float | None = None, counts: Callable[[GoCommand], bool] = compiles
+    ) -> None:
+        self._counts = counts
         self._visitor = None if timeout is None else DirectoryVisitor(timeout)
         self._environ = environ
         self._pids: set[int] = set()
@@ -107,7 +111,7 @@ class BuildScanner:
         """Return the builds that have not been reported yet.
 
         A full scan reads the name of every process. Otherwise only new processes are examined, and the ancestors of
-        new compilers, since an old process can become `go` by exec.
+        new compilers and Git processes, since an old process can become `go` by exec.
         """
         pids = set(psutil.pids())
         candidates, self._pids = pids if is_full else pids - self._pids, pids
@@ -121,7 +125,7 @@ class BuildScanner:
                 process = by_pid[pid]
                 program = go_executable(process)
                 if program is not None and (process, program) not in self._reported and not _is_fork(process):
-                    found.extend(filter(None, [_inspect(process, program, self._environ)]))
+                    found.extend(filter(None, [_inspect(process, program, self._environ, self._counts)]))
 
         if self._visitor is None:
             for pid in by_pid:
@@ -143,7 +147,7 @@ def caches_in_use(caches: set[GoCache]) -> set[GoCache]:
                 return caches
             continue
         with suppress(*PROCESS_ERRORS):
-            if (build := _inspect(process, program, {})) is not None and build.is_compiling():
+            if (build := _inspect(process, program, {}, compiles)) is not None and build.is_compiling():
                 busy.add(build.cache)
     return {cache for cache in caches if busy & {None, os.path.realpath(cache.directory)}}
 
@@ -182,10 +186,12 @@ def _go_processes(pids: list[int], *, include_tool_parents: bool) -> Iterator[ps
                 )
 
 
-def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str]) -> RunningBuild | None:
+def _inspect(
+    process: psutil.Process, program: Path, environ: Mapping[str, str], counts: Callable[[GoCommand], bool]
+) -> RunningBuild | None:
     """Describe a `go` process as a build.
 
-    Return None if it compiles nothing, has exited, only launches the real `go`, or belongs to another user or to the
+    Return None if it does not count, has exited, only launches the real `go`, or belongs to another user or to the
     node itself.
     """
     if not _is_same_user(process):
@@ -193,7 +199,7 @@ def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str])
     is_local, earliest_start = is_same_user_and_namespace(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)
     has_same_files = sys.platform != "linux" or Path(f"/proc/{process.pid}/root").samefile("/")
     command = read_go_command(process, environ)
-    if command is None or not compiles(command) or command.flags.get("f") == RECOMPILE_MARKER:
+    if command is None or not counts(command) or command.flags.get("f") == RECOMPILE_MARKER:
         return None
     if has_same_files and not find_tools(program, command.settings):  # A launcher; the real `go` is its child.
         return None

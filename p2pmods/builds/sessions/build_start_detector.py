@@ -3,6 +3,9 @@
 Every `go` command that compiles first creates a `go-build…` work directory in its temporary directory. Watching that
 directory works for any toolchain and any GOCACHE, and also when a shell has become `go` by exec. Linux reports new
 directories through inotify. On other systems, the modification time of the temporary directory is polled.
+
+A command such as `go get` has no work directory, and sends the node no request for a module that it gets from Git. It
+is noticed by its use of the clones in the module cache: inotify reports every use, and polling finds a new clone.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ if TYPE_CHECKING:
 MAX_WATCHED: Final = 16  # temporary directories
 _PREFIX: Final = "go-build"
 _NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
+_OPENED: Final = 0x20  # IN_OPEN
+_KEEP_MASK: Final = 0x20000000  # IN_MASK_ADD
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
 _READ_INTERVAL: Final = 0.01  # seconds
@@ -45,6 +50,7 @@ class NewWorkDirs(NamedTuple):
 
     directories: list[Path]
     after: int
+    has_used_clones: bool = False  # whether `go` may have started a version control program in that time
 
 
 class PollingWatcher:
@@ -60,10 +66,15 @@ class PollingWatcher:
         self._polled_at = time.time_ns()
         # The modification time, the work directories and the number of all entries of each directory.
         self._watched: BoundedDict[Path, tuple[int, set[str], int]] = BoundedDict(MAX_WATCHED)
+        self._clones: dict[Path, int] = {}  # with the modification time
 
     def watch(self, directory: Path) -> None:
         """Watch a temporary directory. Beyond MAX_WATCHED, drop the one that was passed here least recently."""
         self._watched[directory] = self._watched.get(directory, (0, set(), 0))
+
+    def watch_clones(self, directory: Path) -> None:
+        """Watch the directory of Go's clones, which need not exist yet. Call this before each `wait`."""
+        self._clones.setdefault(directory, 0)
 
     async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
         """Return the work directories created since the last call, or an empty list after about `timeout` seconds.
@@ -76,11 +87,15 @@ class PollingWatcher:
             with trio.move_on_at(deadline):
                 await self._wait_for_change()
             after, self._polled_at = self._polled_at, time.time_ns()
-            if (created := await trio.to_thread.run_sync(self._poll)) or trio.current_time() >= deadline:
-                return NewWorkDirs(created, after)
+            clones = self._clones
+            created = await trio.to_thread.run_sync(self._poll)
+            has_used_clones = clones != self._clones
+            if created or has_used_clones or trio.current_time() >= deadline:
+                return NewWorkDirs(created, after, has_used_clones)
 
     async def _wait_for_change(self) -> None:
         stamps = [(str(directory), modified) for directory, (modified, *_) in self._watched.items()]
+        stamps += [(str(directory), modified) for directory, modified in self._clones.items()]
         is_over = threading.Event()
 
         def check_repeatedly() -> None:
@@ -100,6 +115,7 @@ class PollingWatcher:
 
     def _poll(self) -> list[Path]:
         created, started = [], time.thread_time()
+        self._clones = {directory: modified_at(directory) for directory in self._clones}
         for directory, (last_modified, known, last_count) in list(self._watched.items()):
             if (modified := modified_at(directory)) == last_modified:
                 continue
@@ -136,6 +152,9 @@ class InotifyWatcher:
         os.set_inheritable(self._descriptor, False)
         os.set_blocking(self._descriptor, False)
         self._watched: dict[int, Path] = {}
+        self._clones_id = -1
+        self._missing_name: str | None = None  # the first part of the clones' path that does not exist
+        self._has_used_clones = False
         self._read_at = time.time_ns()
 
     @property
@@ -144,22 +163,41 @@ class InotifyWatcher:
         return bool(self._watched)
 
     def watch(self, directory: Path) -> None:
-        if (watch_id := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _NEW_NAME)) >= 0:
+        if (watch_id := self._add_watch(directory, _NEW_NAME)) >= 0:
             self._watched.pop(watch_id, None)
             self._watched[watch_id] = directory
         if len(self._watched) > MAX_WATCHED:
             del self._watched[oldest := next(iter(self._watched))]
             self._libc.inotify_rm_watch(self._descriptor, oldest)
 
+    def watch_clones(self, directory: Path) -> None:
+        previous = self._clones_id
+        self._clones_id = self._add_watch(directory, _OPENED)
+        self._missing_name = None
+        while self._clones_id < 0 and directory != directory.parent:
+            self._missing_name = directory.name
+            directory = directory.parent
+            self._clones_id = self._add_watch(directory, _NEW_NAME)
+        if self._clones_id != previous:
+            self._has_used_clones = True  # They may have been used before the watch was in place.
+            if previous not in self._watched:
+                self._libc.inotify_rm_watch(self._descriptor, previous)
+
+    def _add_watch(self, directory: Path, events: int) -> int:
+        """Return the ID of the directory's watch, or -1 if it cannot be watched."""
+        return int(self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), events | _KEEP_MASK))
+
     async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
-        deadline = trio.current_time() + timeout
+        deadline = trio.current_time() + (0 if self._has_used_clones else timeout)
         while True:
             # Events have no timestamps. Only a read that finds none proves that they happened later.
             with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
                 await trio.lowlevel.wait_readable(self._descriptor)
             after, self._read_at = self._read_at, time.time_ns()
-            if (created := self._read()) or trio.current_time() >= deadline:
-                return NewWorkDirs(created, after)
+            created = self._read()
+            has_used_clones, self._has_used_clones = self._has_used_clones, False
+            if created or has_used_clones or trio.current_time() >= deadline:
+                return NewWorkDirs(created, after, has_used_clones)
             if not is_precise:
                 await trio.sleep(_READ_INTERVAL)  # Other programs may be creating many temporary files.
 
@@ -173,7 +211,16 @@ class InotifyWatcher:
                 name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
                 if name.startswith(self._prefix) and watch_id in self._watched:
                     created.append(self._watched[watch_id] / name)
+                if watch_id == self._clones_id and self._concerns_clones(name):
+                    self._has_used_clones = True
         return created
+
+    def _concerns_clones(self, name: str) -> bool:
+        if not name:  # The watched directory may have been deleted.
+            return True
+        if self._missing_name is None:
+            return name.endswith(".lock")  # `go` locks a clone before it uses it.
+        return name == self._missing_name
 
     def close(self) -> None:
         os.close(self._descriptor)

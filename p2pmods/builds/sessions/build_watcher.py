@@ -1,7 +1,8 @@
 """Watches the user's running builds, to learn of their projects and to connect them to the shared build cache.
 
-A build that needs no module never connects to the node, so builds are found in the process table instead. Only a
-build that uses this node as its proxy adds a project, because any other may keep its paths from this node's upstream.
+A build that needs no module never connects to the node, so builds are found in the process table instead. So are
+other commands while they get modules from Git. Only a command that uses this node as its proxy adds a project,
+because any other may keep its paths from this node's upstream.
 
 While the shared build cache is on, every build is also recorded in the build history, which decides what the node may
 sign. That needs more precise times, so the watcher then polls more often.
@@ -15,7 +16,8 @@ import re
 import time
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 import trio
@@ -27,7 +29,13 @@ from p2pmods.builds.buildcache.command_history import Period
 from p2pmods.builds.buildcache.go_build_query import NoCache, NotShared, describe_build
 from p2pmods.builds.buildcache.service import BuildProcess
 from p2pmods.builds.sessions.build_processes import BuildScanner, temporary_directory, wait_for_exit
-from p2pmods.builds.sessions.build_start_detector import NewWorkDirs, open_watcher, wait_for_file
+from p2pmods.builds.sessions.build_start_detector import (
+    InotifyWatcher,
+    NewWorkDirs,
+    PollingWatcher,
+    open_watcher,
+    wait_for_file,
+)
 from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.builds.sessions.session import TOKEN_PREFIX
 from p2pmods.config.private_lists import lists_from_go_env
@@ -36,7 +44,6 @@ from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
-    from pathlib import Path
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
@@ -50,6 +57,18 @@ if TYPE_CHECKING:
     from p2pmods.config.self_address import SelfAddresses
 
 log = structlog.get_logger()
+
+
+class _Directories(NamedTuple):
+    """Where `go` commands show that they are running."""
+
+    temporary: tuple[Path, ...]
+    clones: Path
+
+    def add_to(self, watcher: InotifyWatcher | PollingWatcher) -> None:
+        for directory in self.temporary:
+            watcher.watch(directory)
+        watcher.watch_clones(self.clones)
 
 
 class BuildWatcher:
@@ -79,11 +98,14 @@ class BuildWatcher:
         self._environ = environ
         self._last_busy = trio.current_time()
         self._tracked = foreground.builds
+        self._clones_used = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch for builds until canceled. It does nothing unless projects are kept or packages are shared."""
         async with open_tasks() as tasks:
             tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
+            if self._project_limits is not None:
+                tasks.start_soon(supervised, "downloads from Git", self._watch_downloads, tasks, self._project_limits)
             task_status.started()
             while True:
                 async with open_tasks() as unshared:
@@ -94,35 +116,47 @@ class BuildWatcher:
                 await self._watch(tasks)
                 self._cache.request_cleanup()
 
-    async def _temporary_directories(self) -> tuple[Path, Path]:
-        settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
-        return temporary_directory({}, {}), temporary_directory(settings, self._environ)
+    def _default_directories(self) -> _Directories:
+        """Return the directories that `go` uses with its saved settings. Blocks."""
+        settings = GoSettings(self._environ)
+        temporary = temporary_directory({}, {}), temporary_directory(settings.current()[0], self._environ)
+        return _Directories(temporary, Path(settings.emulate_go_env()["GOMODCACHE"], "cache", "vcs"))
+
+    async def _watch_downloads(self, tasks: Tasks, limits: ProjectLimits) -> None:
+        """Record the project of each command that gets modules from Git by itself. Runs until canceled."""
+        scanner = BuildScanner(self._environ, limits.directory_timeout, _downloads_for_project)
+        while True:
+            await self._clones_used.wait()
+            self._clones_used = trio.Event()
+            for download in await trio.to_thread.run_sync(partial(scanner.scan, is_full=False)):
+                self._record_project(download, tasks)
 
     async def _watch_projects(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each new build, and track the build without a history. Runs until canceled."""
         scanner = BuildScanner(self._environ, limits.directory_timeout)
-        defaults = await self._temporary_directories()
+        defaults = await trio.to_thread.run_sync(self._default_directories)
         await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
         with closing(open_watcher(limits.build_poll_interval)) as watcher:
             created: list[Path] = []
             while True:
-                for directory in defaults:
-                    watcher.watch(directory)
+                defaults.add_to(watcher)
                 if created or not scanner.is_current():
                     for build in await trio.to_thread.run_sync(_find_builds, scanner, len(created)):
                         watcher.watch(temporary_directory(build.command.settings, build.command.environment))
                         self._start(build, None, tasks)
-                created, _ = await watcher.wait(next_tick(limits.build_scan_interval) - trio.current_time())
+                timeout = next_tick(limits.build_scan_interval) - trio.current_time()
+                created, _, has_used_clones = await watcher.wait(timeout)
+                if has_used_clones:
+                    self._clones_used.set()
 
     async def _watch(self, tasks: Tasks) -> None:
         """Start a task for each new build, until the shared build cache is turned off."""
         scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
         created = NewWorkDirs([], last_scan)
-        defaults = await self._temporary_directories()
+        defaults = await trio.to_thread.run_sync(self._default_directories)
         with closing(open_watcher(self._limits.poll_interval)) as watcher:
             while self._cache.is_on():
-                for directory in defaults:
-                    watcher.watch(directory)
+                defaults.add_to(watcher)
                 scan_start = time.time_ns()
                 is_quiet = not was_busy and not created.directories and scanner.is_current()
                 builds, has_missed = (
@@ -144,15 +178,14 @@ class BuildWatcher:
                 was_busy = bool(self._tracked)
                 timeout = self._limits.poll_interval if was_busy else self._limits.scan_interval
                 created = await watcher.wait(timeout, is_precise=was_busy)
+                if created.has_used_clones:
+                    self._clones_used.set()
 
     def _start(self, build: RunningBuild, period: Period | None, tasks: Tasks) -> None:
         """Start the tasks for a new build. `period` is its entry for the history, unless packages are not shared."""
         finished = trio.Event()
-        proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
-        urls = list(filter(self._addresses.matches, proxies)) if build.is_local else []
-        # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
-        if urls and self._project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
-            tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
+        urls = self._node_urls(build)
+        self._record_project(build, tasks)
         if period is not None:
             self._cache.history.add(period)
         if period is not None or urls:
@@ -160,6 +193,16 @@ class BuildWatcher:
             tasks.start_soon(self._track, build, period, finished)
         if period is not None and urls:
             tasks.start_soon(_log_failures, self._follow, build, finished)
+
+    def _node_urls(self, build: RunningBuild) -> list[str]:
+        proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
+        return list(filter(self._addresses.matches, proxies)) if build.is_local else []
+
+    def _record_project(self, build: RunningBuild, tasks: Tasks) -> None:
+        urls = self._node_urls(build)
+        # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
+        if urls and self._project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
+            tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
 
     async def _track(self, build: RunningBuild, period: Period | None, finished: trio.Event) -> None:
         """Extend the build's period, if it has one, while it compiles. Then set `finished`."""
@@ -214,6 +257,11 @@ class BuildWatcher:
         if lists := lists_from_go_env(command.settings):
             await trio.to_thread.run_sync(self._privacy.remember, [lists])
         return await describe_build(go, command, self._cache.scratch, self._limits)
+
+
+def _downloads_for_project(command: GoCommand) -> bool:
+    may_download = command.name in ("get", "list") or command.name.startswith(("mod ", "work "))
+    return may_download and command.loads_project
 
 
 def _find_builds(scanner: BuildScanner, expected: int) -> list[RunningBuild]:

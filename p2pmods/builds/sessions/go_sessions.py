@@ -416,7 +416,7 @@ class GoSessions:
         return complete
 
     async def record_build(self, command: GoCommand, program: Path) -> None:
-        """Add the project of a command that compiles. With a warm module cache, it never connects to the node."""
+        """Add the project of a command that may never connect to the node, such as a build with a warm cache."""
         if not self._is_own_command(command):
             await self._project_reader.read(command.directory, partial(self._record_build, command, program))
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+import shutil
 import threading
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
 
-from p2pmods.builds.sessions import build_processes
+from p2pmods.builds.sessions import build_processes, build_watcher
+from p2pmods.builds.sessions.build_start_detector import PollingWatcher
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import QUICK
 from tests.go_commands import go, project
@@ -89,3 +92,29 @@ async def test_each_build_adds_its_way_of_building_although_another_one_is_stuck
                 done.touch()
                 release.set()
         assert (report["directory"], report["modules"]) == (str(mine), 2)
+
+
+@pytest.mark.parametrize("has_inotify", [True, False])
+async def test_command_that_only_talks_to_git_adds_its_project(world, monkeypatch, has_inotify):
+    if not has_inotify:
+        monkeypatch.setattr(build_watcher, "open_watcher", PollingWatcher)
+    world.limits = replace(world.limits, projects=replace(QUICK, build_poll_interval=0.05, build_scan_interval=3600))
+    git = world.directory / "bin" / "git"
+    git.parent.mkdir()
+    git.write_text('#!/bin/sh\nwhile [ ! -e "$DONE" ]; do sleep 0.05; done\nexit 1\n')
+    git.chmod(0o755)
+    cache = world.directory / "not" / "created" / "yet"
+    environ = {"PATH": f"{git.parent}:{os.environ['PATH']}", "GOMODCACHE": str(cache)}
+    async with world.node(replicate="own", environ=environ) as node:
+        for name in ("first", "after-clean"):
+            mine = project(world, [], name)
+            done = mine / "done"
+            get = partial(go, node, mine, "get github.com/corp/lib@v1.0.0", check=False)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(partial(get, **environ, GOPRIVATE="github.com", DONE=str(done)))
+                try:
+                    await wait_until(partial(node.node.commands.projects.projects.find, str(mine)))
+                finally:
+                    done.touch()
+            shutil.rmtree(cache)
+        assert (await node.status())["commands"] == []
