@@ -1,8 +1,10 @@
 """The version of p2pmods, which is derived from the commit and its tags.
 
-The commit with the tag `v0.2.0` has the version `0.2.0`. A later one has `0.2.0.20270115080000+g51da7b7c01`: the last
-release, the commit time in UTC, and the start of the commit hash. This follows PEP 440 and sorts between that release
-and the next. A commit count would not work, because shallow clones and archives have no history.
+A commit has a version such as `0.2.0.20270115080000+g51da7b7c01`: LAST_RELEASE, the commit time in UTC, and the start
+of the commit hash. This follows PEP 440 and sorts between that release and the next. A commit count would not work,
+because shallow clones and archives have no history.
+
+A release needs no tag. If its first commit has one, such as `v0.3.0`, that commit has the plain version `0.3.0`.
 
 The build imports this module before any dependency is installed, so it must not import one.
 """
@@ -21,7 +23,7 @@ from p2pmods.base.system.programs import (
     run_captured,  # The build can import the package only while it loads this module.
 )
 
-LAST_RELEASE: Final = "0.1"  # for sources in which its tag is not visible, such as a shallow clone
+LAST_RELEASE: Final = "0.2.0"  # the first heading in CHANGELOG.md
 MAX_LENGTH: Final = 32  # characters that peers accept
 STAMP_FILE: Final = "VERSION"  # The build writes it into the package.
 ARCHIVE_FILE: Final = ".git_archival.txt"  # `git archive` fills it in; see .gitattributes.

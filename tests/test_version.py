@@ -15,7 +15,7 @@ from packaging.version import Version
 
 import p2pmods.version
 from p2pmods.mesh.messages import Identify
-from p2pmods.version import ARCHIVE_FILE, STAMP_FILE, find_version, is_older, short_version
+from p2pmods.version import ARCHIVE_FILE, LAST_RELEASE, STAMP_FILE, find_version, is_older, short_version
 
 ROOT = Path(__file__).parents[1]
 ARCHIVE_FORMAT = "$Format:%ct %H %(describe:tags,match=v[0-9]*.[0-9]*.[0-9]*,exclude=v*[!0-9.]*)$\n"
@@ -107,6 +107,23 @@ def test_a_clone_without_the_last_tag_still_sorts_after_it(checkout: Path, tmp_p
     git(tmp_path, "clone", "--depth=1", checkout.as_uri(), "shallow")
     assert version.startswith("0.2.0.20270115080001+g")
     assert find_version(tmp_path / "shallow" / "p2pmods") == version
+
+
+def test_an_untagged_commit_has_the_newest_release_of_the_changelog(checkout: Path, monkeypatch) -> None:
+    earlier = commit(checkout)
+    monkeypatch.setattr(p2pmods.version, "LAST_RELEASE", LAST_RELEASE)
+    version = commit(checkout, at=1_800_000_001)
+    newest, *older = re.findall(r"^## (.+)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
+    assert version.startswith(f"{newest}.20270115080001+g")
+    assert version == Identify(version, None).version
+    assert Version(earlier) < Version(version)
+    assert is_older(earlier, version)
+    assert is_older_in_1c2a612(earlier, version)
+
+    notes = (ROOT / "docs/reference/upgrading.md").read_text("utf-8")
+    upgraded_from = re.findall(r"^## From .*?(\d+(?:\.\d+)+)", notes, re.MULTILINE)
+    assert upgraded_from
+    assert set(map(Version, upgraded_from)) <= set(map(Version, older))
 
 
 def test_an_archive_from_a_git_that_cannot_describe_has_a_version(tmp_path: Path) -> None:

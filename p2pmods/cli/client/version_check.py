@@ -24,7 +24,7 @@ def warn_if_node_differs(data: Path) -> None:
 
     with suppress(OSError, UserError):  # The command reports these errors itself.
         if find_node(data) is not None:
-            warn(f"{describe_mismatch(running)}\nhint: {restart_hint(data)}")
+            warn(f"{describe_mismatch(running)}\nhint: {upgrade_hint(data)}")
 
 
 def other_running_version(data: Path) -> str | None:
@@ -44,6 +44,18 @@ def describe_mismatch(running: str) -> str:
     elif is_older(installed, running):
         relation = "newer than"
     return f"the running node ({printable(running, 40)}) is {relation} the installed program ({installed})"
+
+
+def upgrade_hint(data: Path) -> str:
+    """Return the advice on completing an upgrade, as in docs/reference/upgrading.md."""
+    from p2pmods.cli.installer.service.settings import settings_for
+    from p2pmods.config.setup_record import FILE_NAME
+    from p2pmods.store.datadir.node_leases import is_leased
+
+    is_set_up = settings_for(data) is not None and (data / FILE_NAME).exists()
+    if is_set_up and not is_leased(data):  # `on` does not restart a node that another command is using.
+        return f"run `{suggest('on')}`"
+    return restart_hint(data)
 
 
 def restart_hint(data: Path) -> str:

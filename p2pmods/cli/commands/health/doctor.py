@@ -18,7 +18,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
-from p2pmods.cli.client.version_check import describe_mismatch, restart_hint
+from p2pmods.cli.client.version_check import describe_mismatch, restart_hint, upgrade_hint
 from p2pmods.cli.commands.health.status import next_step, problems_of, status_report_for, with_verdict
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
@@ -237,10 +237,10 @@ def _probes(
         elif report["mesh"]["state"] != "off" and team_problem(team) is None:
             yield passed("team", f"{printable(team['name'])}: {teammates_text(team)}")
     if node is not None and "health" not in report:
-        yield failed("versions", "the running node is older than the installed program", restart_hint(config.data))
+        yield failed("versions", "the running node is older than the installed program", upgrade_hint(config.data))
     elif node is not None:
         if (version := report["version"]) is not None and version != __version__:
-            yield failed("node", describe_mismatch(version), restart_hint(config.data))
+            yield failed("node", describe_mismatch(version), upgrade_hint(config.data))
         yield from describe_node(report)
 
 
