@@ -25,6 +25,7 @@ nav:
       - reference/commands.md
       - reference/settings.md
       - reference/interfaces.md
+      - reference/projects.md
       - reference/membership.md
       - reference/upgrading.md
 not_in_nav: |

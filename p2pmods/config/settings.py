@@ -232,7 +232,7 @@ class Config:
         option=Flag("--module-cache", "DIR", "Read Go's module cache from DIR, or 'off'.", "your GOMODCACHE"),
         unset="`go env GOMODCACHE`",
         meaning="The node also serves modules from Go's module cache in this directory, and adds the "
-        "[private modules of your projects](../offline.md#gos-module-cache) to it. With "
+        "[private modules of your projects](projects.md#gos-module-cache) to it. With "
         "`off`, the node ignores Go's module cache.",
     )
     gopath: Path | None = setting(  # None means unknown.

@@ -20,7 +20,7 @@ async def test_the_command_in_the_manual_is_the_one_that_doctor_suggests(machine
     (command,) = re.findall(r"pipx install .*\n *p2pmods (\w+)", PAGE.read_text("utf-8"))
     ann = machine()
     await ann.set_up("team", "create", "office")
-    node_file = ann.sandbox.data / "node.json"
+    node_file = ann.data / "node.json"
     outdated = json.loads(node_file.read_text()) | {"version": "0.1.20261231155429+ga8b44ade00"}
     node_file.write_text(json.dumps(outdated))
 
