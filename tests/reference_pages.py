@@ -24,8 +24,8 @@ GENERATED = re.compile(r"^(<!-- generated: (\w+) -->\n).*?^(?=<!-- end -->$)", r
 PREFERRED = {
     "up": "`start`, except in a container or a unit file",
     "restart": "`config set`, or `stop` and `start`",
-    "setup": "`init`, `on`, `off`",
-    "service": "`init`",
+    "setup": "`on`, `off`",
+    "service": "`on`",
     "service start": "`start`",
     "service remove": "`off`",
     "service status": "`status`",
