@@ -20,6 +20,7 @@ class Code(StrEnum):
     LAST_RESORT = "last-resort"  # Uploads are suspended, except to teammates that have no other source.
     METERED = "metered"  # Uploads are suspended on a metered connection.
     NO_SPACE = "no-space"  # The disk or the cache has no room for more files.
+    NO_TEAMMATES = "no-teammates"  # No other member of a team is online or reachable.
     OTHER_SECRET = "other-secret"  # noqa: S105 (The node at an address does not have this swarm's secret.)
     LAN_BLOCKED = "lan-blocked"  # macOS seems to deny access to the local network.
     CERTIFICATE_UNTRUSTED = "certificate-untrusted"

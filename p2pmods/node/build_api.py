@@ -92,7 +92,8 @@ def build_api(
         core.foreground,
         project_limits,
     )
-    module_proxy = _build_module_proxy(context, core, ingest, fetch)
+    module_proxy = _build_module_proxy(context, core, upstream, ingest, fetch)
+    core.sessions.on_ended.append(module_proxy.count_command)
     sumdb_api = SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, privacy=core.privacy)
     public_modules = PublicModulesApi(
         module_proxy,
@@ -171,7 +172,7 @@ def build_api(
 
 
 def _build_module_proxy(
-    context: NodeContext, core: CoreParts, ingest: IngestParts, fetch: FetchParts
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, fetch: FetchParts
 ) -> ModuleProxyApi:
     return ModuleProxyApi(
         context.store,
@@ -181,6 +182,7 @@ def _build_module_proxy(
         ingest.write_behind,
         fetch.failures,
         fetch.prefetcher,
+        upstream=upstream.client,
         moved_tags=fetch.moved_tags,
         needs_proof=ingest.prover.needs_proof,
         privacy=core.privacy,

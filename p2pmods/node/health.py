@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -35,6 +36,16 @@ class CheckedClock:
     def latest(self) -> float:
         """Return the time of the clock that is ahead."""
         return time.time() - min(clock_error(self._upstream()) or 0, 0)
+
+
+def has_responded(upstream: UpstreamStatistics) -> bool:
+    """Return whether the first entry of the GOPROXY list has sent any data since the node started."""
+    if not upstream.steps:
+        return False
+    url = urlsplit(upstream.steps[0])
+    authority = url.netloc.rpartition("@")[2]
+    with_default_port = f"{authority}:{443 if url.scheme == 'https' else 80}"
+    return any(host.received for host in upstream.hosts if host.host in (authority, with_default_port))
 
 
 def health_report(upstream: UpstreamStatistics, meshes: Sequence[Mesh]) -> HealthReport:

@@ -12,7 +12,7 @@ from p2pmods.mesh.report import peer_summary
 from p2pmods.node.control.get_and_check import is_now_cached
 from p2pmods.node.control.health import attention, find_problems, open_to, settings_report
 from p2pmods.node.control.verdict import go_status, verdict
-from p2pmods.node.health import health_report
+from p2pmods.node.health import has_responded, health_report
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 
 if TYPE_CHECKING:
@@ -62,6 +62,8 @@ class StatusReporter:
                 "asked": upstream.is_tried,
                 "steps": list(upstream.steps),
                 "last_success": upstream.last_success,
+                "unreachable": self.upstream.client.reachability.hosts_in_outage(),
+                "has_worked": has_responded(upstream) or self.context.store.verdicts.has_any(self.upstream.client.id),
             },
             "peers": [peer_summary(peer) for peer in peers["peers"]],
             "mesh": peers["mesh"],

@@ -22,6 +22,7 @@ from p2pmods.store.index.counters import TrafficCounters
 from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
 from p2pmods.store.index.marks_refusals_alarms import SavedMarks, SideTables
+from p2pmods.store.index.unused_files import UnusedFiles
 from p2pmods.store.index.version_lists import UpstreamLists
 
 if TYPE_CHECKING:
@@ -71,6 +72,7 @@ class StoreCore:
         try:
             self.marks: Final = SavedMarks(self.database, rules)
             self.counters: Final = TrafficCounters(self.database)
+            self.unused_files: Final = UnusedFiles(self.database)
         except BaseException:
             self.database.close()
             raise

@@ -41,7 +41,7 @@ from p2pmods.store.index.bucket_queue import BucketQueue
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
-from p2pmods.store.savings import DailySavings, Savings
+from p2pmods.store.savings import RECENT_DAYS, PeriodSavings, Savings
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.trust.file_verification import admit
 from p2pmods.store.types import (
@@ -107,7 +107,8 @@ class StoreStatistics:
     uploaded_since_start: FileTraffic = field(default_factory=FileTraffic)
     disk_error: str | None = None
     traffic_today: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
-    saved_today: DailySavings = field(default_factory=DailySavings)
+    saved_today: PeriodSavings = field(default_factory=PeriodSavings)
+    saved_recently: PeriodSavings = field(default_factory=PeriodSavings)
     deltas: FileTraffic = field(default_factory=FileTraffic)  # the delta downloads and the bytes that they saved
     deltas_since_start: FileTraffic = field(default_factory=FileTraffic)
 
@@ -152,7 +153,7 @@ class Store:
         self._scrubber = Scrubber(core, self._verifier)
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
         self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
-        self.savings = Savings(core.counters)
+        self.savings = Savings(core.counters, core.unused_files)
         self.manifests = ManifestFiles(core.layout)
         self.copied_manifests = ManifestFiles(core.layout, COPY_SUFFIX)
         self.linked_bytes = 0  # the size of the zips that `find_linked_zips` found last
@@ -712,7 +713,7 @@ class Store:
     @property
     def has_unsaved_counts(self) -> bool:
         """Whether a crash would lose traffic counts. Requests flush them only while more requests keep coming."""
-        return self._core.counters.has_unsaved
+        return self._core.counters.has_unsaved or self._core.unused_files.has_unsaved
 
     def flush(self) -> None:
         """Save the counters, verdicts and request times. Blocks. Raises StoreError."""
@@ -721,6 +722,7 @@ class Store:
 
     def _flush_batch(self) -> bool:
         """Save the counters, the verdicts and one batch of request times. Return whether there may be more."""
+        self._core.unused_files.flush()
         self._core.counters.flush()
         self.verdicts.flush()
         requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flush_batch_size))
@@ -773,7 +775,8 @@ class Store:
             uploaded_since_start=core.counters.since_start().get(_UPLOAD_COUNTER, FileTraffic()),
             disk_error=core.disk_error or self.low_space_message(),
             traffic_today={name: core.counters.today(name) for name in _SOURCES},
-            saved_today=self.savings.today(),
+            saved_today=self.savings.last_days(1),
+            saved_recently=self.savings.last_days(RECENT_DAYS),
             deltas=self.savings.deltas(since_start=False),
             deltas_since_start=self.savings.deltas(since_start=True),
         )

@@ -58,6 +58,8 @@ class ProjectsSummary(TypedDict):
     single: int  # those that need a file that no other machine has
     min_copies: int | None  # of any announced project
     min_online: int | None
+    ready_directories: NotRequired[list[str]]  # most recently used first
+    unready_directories: NotRequired[list[str]]  # includes the projects whose needs are unknown
     replication: ReplicationReport | None
 
 

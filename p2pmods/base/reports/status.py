@@ -45,6 +45,8 @@ class UpstreamReport(TypedDict):
     asked: NotRequired[bool]  # False until the first request, when "online" is only an assumption
     steps: NotRequired[list[str]]  # the GOPROXY entries
     last_success: NotRequired[float | None]
+    unreachable: NotRequired[list[str]]  # the names of the hosts that have stopped responding
+    has_worked: NotRequired[bool]  # whether these GOPROXY entries are known to have responded, in any run
 
 
 class SumdbReport(TypedDict):
@@ -173,11 +175,26 @@ class ShareReport(TypedDict):
 
 
 class SavedReport(TypedDict):
-    """The downloads that this machine has avoided since midnight. `build_cache` counts the compilations."""
+    """The downloads that this machine has avoided. `build_cache` counts the compilations."""
 
     peers: TrafficReport  # files that came from peers instead of the upstream
     cache: TrafficReport  # files that a build got from the cache
     deltas: NotRequired[TrafficReport]  # zips that came by delta download, and the bytes that this saved
+
+
+class BackgroundReport(TypedDict):
+    """The files that the node has downloaded for later builds and for teammates, whether or not they were used."""
+
+    peers: TrafficReport
+    upstream: TrafficReport  # includes the bucket
+
+
+class BenefitReport(TypedDict):
+    """What the node has done for this machine, and at what cost."""
+
+    outage_commands: int  # `go` commands that got their modules while the source was known to be down
+    saved: SavedReport
+    background: BackgroundReport
 
 
 class GoReport(TypedDict):
@@ -204,6 +221,7 @@ class SettingsReport(TypedDict, total=False):
     sumdb: bool  # whether there is a checksum database
     cooldown: bool
     signers: bool
+    module_cache: bool  # whether the node may use Go's module cache
     detects_metered: bool  # whether `metered` is left to detection
     invite_addresses: list[str]  # the peer addresses that only invites list
     unset_team: str  # why the node stays out of the public swarm although no team is set, with a hint; or empty
@@ -222,6 +240,7 @@ class VerdictReport(TypedDict):
     ok: bool  # whether the node is running, `go` uses it (or it is a server) and nothing needs attention
     text: str
     attention: list[AttentionItem]  # the most important first
+    outage: NotRequired[list[str]]  # lines that say what is down and which projects still build
 
 
 class ConfigReport(TypedDict):
@@ -248,6 +267,7 @@ class StatusReport(TypedDict):
     deltas: NotRequired[TrafficReport]  # delta downloads over all runs, and the bytes of `traffic` that they saved
     today: NotRequired[dict[str, TrafficReport]]  # `traffic` since midnight
     saved_today: NotRequired[SavedReport]
+    last_30_days: NotRequired[BenefitReport]
     commands: NotRequired[list[CommandReport]]  # newest first
     upstream: UpstreamReport
     peers: list[PeerSummary]

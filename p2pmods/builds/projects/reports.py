@@ -68,6 +68,8 @@ class ProjectReports:
         return {
             "count": len(reports),
             "ready": sum(not report["missing"] for report in reports),
+            "ready_directories": [report["directory"] for report in reports if not report["missing"]],
+            "unready_directories": [report["directory"] for report in reports if report["missing"]],
             "announced": len(copies),
             "partial": sum(item["partial"] for item in copies),
             "single": sum(item["single"] > 0 for item in copies),

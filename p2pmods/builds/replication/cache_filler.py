@@ -240,6 +240,8 @@ class CacheFiller:
             info = Need(f"{module}.info")
             directory = (cache.download / info.key.url_path).parent
             self._watched.setdefault(directory, modified_at(directory))
+            if (unpacked := self._store.savings.count_if_unpacked(FileKey(module, FileKind.ZIP))) is not None:
+                self._watched.setdefault(unpacked, modified_at(unpacked))
             kept = self._inventory.find([info, *version.needs])
             privacy = self._privacy.for_project(version.project.settings.private, module.path)
             to_add = {key: need.h1 for key, need in files.items() if need in kept and not cache.has(key)}
@@ -276,6 +278,10 @@ class CacheFiller:
                 await trio.to_thread.run_sync(writer.add, gap.info, [synthesized_info(gap.info.module)], None)
         for key, path in copies.items():
             await trio.to_thread.run_sync(writer.add, key, _read(path), gap.to_add[key])
+            if key.kind is FileKind.ZIP:
+                await trio.to_thread.run_sync(
+                    self._store.savings.expect_unpacking, key, gap.cache.unpacked(key.module)
+                )
 
     async def _find_copy(self, key: FileKey, h1: str) -> Path | None:
         with suppress(VersionRefused):

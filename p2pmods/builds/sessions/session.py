@@ -22,6 +22,7 @@ import trio
 
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import HashMismatch
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.location import UNKNOWN, Location
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.config.tokens import API_TOKEN_NAME
@@ -71,6 +72,7 @@ class Session:
     started_at: float = 0.0  # monotonic seconds
     last_used_at: float = 0.0
     first_request_at: float = math.inf  # on the trio clock
+    has_failed_lookup: bool = False  # it did not get a tile of the checksum database, which `stats` omits
     has_ended: bool = False
 
     @property
@@ -185,6 +187,7 @@ class SessionRegistry:
         limits: SessionLimits,
     ) -> None:
         """`setup` returns the current token of `p2pmods setup --strict`, if any."""
+        self.on_ended: Listeners[[Session]] = Listeners()
         self._monotonic = monotonic
         self._limits = limits
         self._setup = setup
@@ -260,6 +263,7 @@ class SessionRegistry:
         session.has_ended, session.client_env = True, None
         if session.prefetch_plan is not None:
             session.prefetch_plan.stop()
+        self.on_ended.notify(session)
 
     def session(self, token: str) -> Session | None:
         access = self._sessions.get(token)

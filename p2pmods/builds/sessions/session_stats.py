@@ -16,7 +16,7 @@ from p2pmods.sources.upstream.errors import UpstreamRefused
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
     from p2pmods.base.reports.sessions import (
         DownloadSummary,
@@ -52,6 +52,7 @@ class SessionStats:
     _files: dict[FileKey, tuple[SourceKind, int, str | None]] = field(default_factory=dict)
     _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
     _delta_savings: dict[FileKey, int] = field(default_factory=dict)  # bytes of each zip that were not downloaded
+    _outage_paths: set[str] = field(default_factory=set)
     _targets: set[str] = field(default_factory=set)
     _prefetched: dict[FileKey, int] = field(default_factory=dict)
     _missing: dict[str, FailedDownload] = field(default_factory=dict)
@@ -73,6 +74,9 @@ class SessionStats:
         other._files, other._cached_report, self.parent = self._files | other._files, None, other
         other.packages += self.packages
         other._delta_savings |= self._delta_savings
+        other._outage_paths |= self._outage_paths
+        other._provider_by_file |= self._provider_by_file
+        other.providers |= self.providers
 
     def record(self, result: FetchResult, *, pinned: bool) -> None:
         """Record a file that was served. `pinned` means that the command's go.sum lists its hash."""
@@ -86,6 +90,17 @@ class SessionStats:
                 stats._provider_by_file.setdefault(result.key, result.provider)
             elif result.source is SourceKind.UPSTREAM and result.delta is not None:
                 stats._delta_savings.setdefault(result.key, result.delta.saved)
+
+    def record_during_outage(self, result: FetchResult) -> None:
+        """Record that a file was served while some host was down."""
+        if result.key.kind is not FileKind.INFO and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
+            for stats in self._invalidate():
+                stats._outage_paths.add(result.key.module.path)
+
+    def finish_command(self, is_source_down: Callable[[str], bool]) -> bool:
+        """Return whether the command that has ended got all that it requested, although a source is down."""
+        paths, self._outage_paths = self._outage_paths, set()  # An editor's next command uses this object too.
+        return any(map(is_source_down, paths)) and not self._without_probes(self._files, self._missing)
 
     def record_package(self, teammate: str) -> None:
         """Record a compiled package that was downloaded from `teammate`."""

@@ -34,7 +34,14 @@ from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.verdict import git_outage_advice, shared_patterns, teams
 
 if TYPE_CHECKING:
-    from p2pmods.base.reports.status import AttentionItem, BucketReport, GoReport, HttpsReport, StatusReport
+    from p2pmods.base.reports.status import (
+        AttentionItem,
+        BucketReport,
+        GoReport,
+        HttpsReport,
+        SavedReport,
+        StatusReport,
+    )
 
 MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
 MAX_PATTERNS_LENGTH: Final = 60
@@ -61,12 +68,19 @@ def summary_lines(report: StatusReport, next_step: str) -> list[str]:
         ("Cache", _cache_text(report)),
         *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),
         ("Saved today", saved_text(report)),
+        *labeled("Last 30 days", benefit_texts(report)),
     ]
     problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
         problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
     problems += docker_hints(report)
-    return [verdict["text"], *hint_lines(next_step), "", *table(rows), *(["", *problems] if problems else [])]
+    return [*verdict_lines(report, next_step), "", *table(rows), *(["", *problems] if problems else [])]
+
+
+def verdict_lines(report: StatusReport, next_step: str) -> list[str]:
+    """Return the lines with which `status` begins."""
+    verdict = report["verdict"]
+    return [verdict["text"], *verdict.get("outage", []), *hint_lines(next_step)]
 
 
 def problem_lines(problems: list[AttentionItem]) -> list[str]:
@@ -132,20 +146,45 @@ def bucket_text(bucket: BucketReport) -> str:
 
 def saved_text(report: StatusReport) -> str:
     """Describe the downloads and compilations that were avoided since midnight."""
-    from_peers = from_cache = by_deltas = 0
+    amounts = {}
     if saved := report.get("saved_today"):
-        from_peers, from_cache = saved["peers"]["bytes"], saved["cache"]["bytes"]
-        by_deltas = saved["deltas"]["bytes"] if "deltas" in saved else 0
+        amounts = _saved_amounts(saved)
     elif today := report.get("today"):  # An older node counts only what it served.
-        from_peers, from_cache = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
-    parts = []
-    amounts = {"from peers": from_peers, "from the cache": from_cache, "by delta downloads": by_deltas}
-    if amounts := {how: amount for how, amount in amounts.items() if amount}:
-        details = [f"{size(amount)} {how}" if len(amounts) > 1 else how for how, amount in amounts.items()]
-        parts.append(f"{size(sum(amounts.values()))} of downloads ({', '.join(details)})")
+        from_cache = today["store"]["bytes"] + today["module-cache"]["bytes"]
+        amounts = {"from peers": today["peer"]["bytes"], "from the cache": from_cache}
+    parts = _total_texts("of downloads", amounts)
     if (builds := report.get("build_cache")) and (compiled := builds.get("today")) and compiled["packages"]:
         parts.append(f"{plural(compiled['packages'], 'compiled package')} from teammates")
     return join_with_and(parts) or "nothing yet"
+
+
+def benefit_texts(report: StatusReport) -> list[str]:
+    """Describe what the last 30 days brought and cost, leaving out the counts that are zero."""
+    if (benefit := report.get("last_30_days")) is None:
+        return []
+    texts = []
+    if count := benefit["outage_commands"]:
+        whose = "its" if count == 1 else "their"
+        texts.append(f"{plural(count, 'command')} got {whose} modules while the source was down")
+    texts += _total_texts("did not cross the uplink", _saved_amounts(benefit["saved"]))
+    background = benefit["background"]
+    amounts = {"from peers": background["peers"]["bytes"], "from upstream": background["upstream"]["bytes"]}
+    return texts + _total_texts("downloaded in the background", amounts)
+
+
+def _saved_amounts(saved: SavedReport) -> dict[str, int]:
+    return {
+        "from peers": saved["peers"]["bytes"],
+        "from the cache": saved["cache"]["bytes"],
+        "by delta downloads": saved["deltas"]["bytes"] if "deltas" in saved else 0,
+    }
+
+
+def _total_texts(what: str, amounts: dict[str, int]) -> list[str]:
+    """Return one text with the sum of `amounts` and its parts, or none if the sum is zero."""
+    amounts = {how: amount for how, amount in amounts.items() if amount}
+    details = [f"{size(amount)} {how}" if len(amounts) > 1 else how for how, amount in amounts.items()]
+    return [f"{size(sum(amounts.values()))} {what} ({', '.join(details)})"] if amounts else []
 
 
 def _team_texts(report: StatusReport) -> list[str]:

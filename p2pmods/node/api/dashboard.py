@@ -26,6 +26,7 @@ STATIC_FILES: Final = {
     "/": ("page.html", "text/html; charset=utf-8"),
     "/-/page.css": ("page.css", "text/css; charset=utf-8"),
     "/-/page.js": ("page.js", "text/javascript; charset=utf-8"),
+    "/-/benefit.js": ("benefit.js", "text/javascript; charset=utf-8"),
     "/-/format.js": ("format.js", "text/javascript; charset=utf-8"),
     "/-/icon.svg": ("icon.svg", "image/svg+xml"),
 }

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
     from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.proxy.ingest.write_behind import WriteBehind
+    from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store
 
     FallsBack = Callable[[], Awaitable[bool]] | None
@@ -74,6 +75,7 @@ class ModuleProxyApi:
         failures: RecentFailures,
         prefetcher: Prefetcher,
         *,
+        upstream: Upstream,
         moved_tags: MovedTagCheck,
         needs_proof: Callable[[FileKey], bool],
         privacy: Privacy,
@@ -87,6 +89,7 @@ class ModuleProxyApi:
         self._write_behind = write_behind
         self._failures = failures
         self._prefetcher = prefetcher
+        self._upstream = upstream
         self._moved_tags = moved_tags
         self._needs_proof = needs_proof
         self._privacy = privacy
@@ -106,8 +109,8 @@ class ModuleProxyApi:
             return None
         if session is not None and not session.accept(cached.result):
             return None
-        self._store.count_served(SourceKind.STORE, cached.result.size)
-        self._record_use(cached.result, access)
+        credited = self._record_use(cached.result, access)
+        self._store.count_served(credited.source, credited.size)
         self._audit(cached.result, access)
         return unshared_bytes(cached.data) if access.is_remote and access.token_name else cached.data
 
@@ -279,8 +282,9 @@ class ModuleProxyApi:
     ) -> None:
         session = access.session
         self._failures.record_success(str(result.key))
+        credited = result if cached_only else self._record_use(result, access)
         if session is not None:
-            session.stats.record(result, pinned=pinned)
+            session.stats.record(credited, pinned=pinned)
             if pinned and not result.proven:
                 self._pin(result, Pin(session.origin))
         if result.source is SourceKind.UPSTREAM:
@@ -288,10 +292,9 @@ class ModuleProxyApi:
         has_checksum = result.key.kind is not FileKind.INFO
         if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
-        self._store.count_served(result.source, result.size)
+        self._store.count_served(credited.source, credited.size)
         self._audit(result, access)
         if not cached_only:
-            self._record_use(result, access)
             self._check_tag(result, access)
 
     def _may_be_verified(self, path: str) -> bool:
@@ -332,12 +335,25 @@ class ModuleProxyApi:
         if not (has_hash or access.is_public_only):
             self._moved_tags.start(result, None if session is None else session.is_running)
 
-    def _record_use(self, result: FetchResult, access: Access) -> None:
+    def _record_use(self, result: FetchResult, access: Access) -> FetchResult:
+        """Record that a client uses the file, and return it with the source that the statistics should credit."""
         session = access.session
         if access.is_container or not access.is_remote:
             self._used_files.record_file(session, result)
+        if session is not None and self._upstream.reachability.has_outage:
+            session.stats.record_during_outage(result)
         in_advance = session is not None and session.is_in_advance
-        self._store.savings.count_file(result.key, result.source, result.size, result.delta, in_advance=in_advance)
+        origin = self._store.savings.count_use(result.key, result.source, result.size, in_advance=in_advance)
+        if origin is None or origin.source is result.source:
+            return result
+        return replace(result, source=origin.source, provider=origin.provider, delta=origin.delta)
+
+    def count_command(self, session: Session) -> None:
+        """Count a `go` command that has ended, if it got its modules while their source was down."""
+        if session.token:  # Each `go` command under `p2pmods run` has a session of its own.
+            return
+        if session.stats.finish_command(self._upstream.is_source_down) and not session.has_failed_lookup:
+            self._store.savings.count_outage_command()
 
     def _pin(self, result: FetchResult, pin: Pin) -> None:
         """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""

@@ -79,6 +79,8 @@ class SumdbApi:
             is_reported = False
             if access.session is not None and route.endpoint.startswith((_SUPPORTED, "lookup/")):
                 is_reported = access.session.record_failure(failure)
+            elif access.session is not None and not isinstance(source, NotFound):
+                access.session.has_failed_lookup = True
             is_only_source = route.endpoint != _SUPPORTED and not cached_only
             return failure_response(failure, strict=access.strict or is_only_source, is_reported=is_reported)
         self._failures.record_success(_failure_name(sumdb, route.endpoint))

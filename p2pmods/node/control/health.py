@@ -25,6 +25,13 @@ from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.team_document import read_documents
 from p2pmods.config.values import is_loopback_host
+from p2pmods.node.control.outage import (
+    failed_downloads,
+    is_covered,
+    old_answer_text,
+    recent_failures,
+    recent_old_answers,
+)
 from p2pmods.node.control.team_health import access_problem, missing_policy_problem, policy_problems
 from p2pmods.node.control.verdict import git_outage_advice, is_available, teams
 
@@ -32,20 +39,17 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from p2pmods.base.reports.mesh import SwarmReport
-    from p2pmods.base.reports.status import AttentionItem, FailureReport, SettingsReport, StatusReport
+    from p2pmods.base.reports.status import AttentionItem, SettingsReport, StatusReport
     from p2pmods.config import Config
 
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
 UNREACHABLE_PEER_HINT: Final = (
     "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
 )
-RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
-UNINSPECTED_AGE: Final = 3600.0  # Seconds for which a `go` command that the node could not inspect does.
-OLD_ANSWER_AGE: Final = 3600.0  # Seconds for which an old answer to a version query does.
+UNINSPECTED_AGE: Final = 3600.0  # Seconds for which a `go` command that the node could not inspect needs attention.
 CERTIFICATE_WARNING_PERIOD: Final = 24 * 3600.0  # Seconds. Short, because some certificates last only a few days.
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
-_OWN_POLICIES: Final = ("cooldown", "denied", "removed")
 
 
 class Severity(StrEnum):
@@ -95,6 +99,11 @@ def fixable(name: str, text: str, command: str) -> Finding:
     return Finding(name, text, Severity.FAILED, command, is_command=True)
 
 
+def _symptom(report: StatusReport, finding: Finding) -> Finding:
+    """Return a finding that any outage may cause. It needs no attention while the node is covering one."""
+    return replace(finding, is_latent=is_covered(report) and finding.code != Code.LAN_BLOCKED)
+
+
 def find_problems(report: StatusReport) -> list[Finding]:
     """Run every check that applies to `report`, which must have `go`."""
     return [finding for applies, check in CHECKS if applies(report) for finding in check(report)]
@@ -124,6 +133,7 @@ def settings_report(config: Config) -> SettingsReport:
         "sumdb": config.sumdb is not None,
         "cooldown": bool(cooldown),
         "signers": bool(config.signers),
+        "module_cache": config.module_cache is not None,
         "detects_metered": config.metered is None,
         "invite_addresses": sorted(invited.difference(map(str, config.peers))),
         "unset_team": str(unset_team or ""),
@@ -173,7 +183,7 @@ def _goproxy(report: StatusReport) -> Iterator[Finding]:
         yield failed("GOPROXY", "`go` cannot download modules, because the node is its only proxy")
     elif go["set_up"] and not go["strict"] and report.get("settings", {}).get("cooldown"):
         text = "if the cooldown hides all versions of a module, `go` falls back to a proxy without a cooldown"
-        has_happened = any(entry.get("policy") == "cooldown" for entry in _recent_failures(report))
+        has_happened = any(entry.get("policy") == "cooldown" for entry in recent_failures(report))
         yield replace(fixable("GOPROXY", text, suggest("setup --strict")), is_latent=not has_happened)
 
 
@@ -228,7 +238,8 @@ def _checksums(report: StatusReport) -> Iterator[Finding]:
         yield fixable("checksums", f"{name} signed conflicting trees, so new records are rejected", suggest("alarms"))
     elif sumdb["state"] == "unreached" and report["held"]["unproven"]:
         advice = "check the connection, or use a mirror with `" + suggest(f"config set sumdb '{name} URL'") + "`"
-        yield failed("checksums", f"{name} has not been reached, so new modules cannot be verified", advice)
+        text = f"{name} has not been reached, so new modules cannot be verified"
+        yield _symptom(report, failed("checksums", text, advice))
     elif sumdb["problem"]:
         yield notice("checksums", f"checksum database: {sumdb['problem']}")
 
@@ -257,6 +268,8 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
     }
     text = "the upstream is unreachable, so only cached modules and those of peers are available"
     advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
+    if report["upstream"].get("has_worked") and not is_covered(report):  # Only `doctor` reports a covered outage.
+        advice = f"check the internet connection, and run `{suggest('projects')}` to see what can build offline"
     if meanwhile := git_outage_advice(report):
         advice += f". Meanwhile, {meanwhile}"
     if host := next((host for host in failing if host.get("code") in hints), None):
@@ -265,9 +278,9 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
         yield failed("upstream", "a captive portal is intercepting downloads", "log in to the network in a browser")
     elif report["upstream"]["state"] == "offline" and failing:
         cause = f"{failing[0]['host']}: {Problem.parse(failing[0]['reason']).text}"
-        yield _connection_failure("upstream", Problem(f"{text} ({cause})", advice))
+        yield _symptom(report, _connection_failure("upstream", Problem(f"{text} ({cause})", advice)))
     elif report["upstream"]["state"] == "offline":
-        yield notice("upstream", text, advice)
+        yield _symptom(report, notice("upstream", text, advice))
 
 
 def _connection_failure(name: str, problem: Problem) -> Finding:
@@ -316,7 +329,8 @@ def _mesh_off(report: StatusReport) -> Iterator[Finding]:
 
 def _teams(report: StatusReport) -> Iterator[Finding]:
     for problem in filter(None, map(team_problem, teams(report["swarms"]))):
-        yield _connection_failure("team", problem)
+        finding = _connection_failure("team", problem)
+        yield _symptom(report, finding) if problem.code == Code.NO_TEAMMATES else finding
 
 
 def _team_policies(report: StatusReport) -> Iterator[Finding]:
@@ -356,11 +370,11 @@ def team_problem(team: SwarmReport) -> Problem | None:
     if unreached:
         cause = printable(f"{unreached[0]['address']}: {unreached[0]['reason']}", 300)
         advice = f"check that a teammate's node is running; if one is, {rejoin}"
-        return Problem(f"no teammate in {name} is reachable ({cause})", advice)
+        return Problem(f"no teammate in {name} is reachable ({cause})", advice, Code.NO_TEAMMATES)
     invite = suggest("team invite" if membership else f"swarm invite {name}")
     who = "let an administrator " if membership else ""
     advice = f"start p2pmods on a teammate's machine, or {who}invite one with `{invite}`"
-    return Problem(f"no teammate in {name} is online", advice)
+    return Problem(f"no teammate in {name} is online", advice, Code.NO_TEAMMATES)
 
 
 def _configured_peers(report: StatusReport) -> Iterator[Finding]:
@@ -434,24 +448,19 @@ def _projects(report: StatusReport) -> Iterator[Finding]:
         yield notice("projects", text, f"stay online with a teammate until `{suggest('projects')}` shows two copies")
 
 
-def _recent_failures(report: StatusReport) -> list[FailureReport]:
-    return [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]
-
-
 def _downloads(report: StatusReport) -> Iterator[Finding]:
-    """Check for failed downloads. A request that the rules or the cooldown refused only shows that they work."""
-    if failures := [entry for entry in _recent_failures(report) if entry.get("policy") not in _OWN_POLICIES]:
+    if failures := failed_downloads(report):
         advice = f"run `{suggest('status --verbose')}` for details"
         yield notice("downloads", f"a download failed recently: {failures[-1]['name']}", advice)
 
 
 def _old_answers(report: StatusReport) -> Iterator[Finding]:
-    if answers := [entry for entry in report.get("old_answers", []) if time.time() - entry["at"] < OLD_ANSWER_AGE]:
+    if answers := recent_old_answers(report):
         last = answers[-1]
-        query = last["name"].replace("/@v/list", "@latest")
         others = f" and {len(answers) - 1} more" if len(answers) > 1 else ""
-        text = f"a command got an old answer for {query} ({last['version']}){others}: {last['reason']}"
-        yield notice("downloads", text, "to get any newer version, run the command again when the host responds")
+        text = f"a command got an old answer for {old_answer_text(last)}{others}: {last['reason']}"
+        advice = "to get any newer version, run the command again when the host responds"
+        yield _symptom(report, notice("downloads", text, advice))
 
 
 def _always(_: StatusReport) -> bool:

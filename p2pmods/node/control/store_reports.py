@@ -29,9 +29,10 @@ if TYPE_CHECKING:
         UploadReport,
         WhyReport,
     )
-    from p2pmods.base.reports.status import StatusReport, UsageReport
+    from p2pmods.base.reports.status import BenefitReport, SavedReport, StatusReport, UsageReport
     from p2pmods.config.privacy import Privacy
     from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.store.savings import PeriodSavings
     from p2pmods.store.store import Store, StoreStatistics
     from p2pmods.store.types import Alarm, StoredFile, Usage
 
@@ -51,7 +52,6 @@ def status_report(
     the result of `Store.zip_counts`. Both are None while they are unknown.
     """
     stored_zips, module_cache_zips = zips or (None, None)
-    saved = statistics.saved_today
     over = limit is not None and is_above_high_water(statistics.bytes - statistics.linked_bytes, limit)
     return {
         "node_id": None,
@@ -79,11 +79,8 @@ def status_report(
         "today": {
             name: traffic_report(statistics.traffic_today.get(name, FileTraffic())) for name in statistics.traffic
         },
-        "saved_today": {
-            "peers": traffic_report(saved.peers),
-            "cache": traffic_report(saved.cache),
-            "deltas": traffic_report(saved.deltas),
-        },
+        "saved_today": _saved_report(statistics.saved_today),
+        "last_30_days": _benefit_report(statistics.saved_recently),
         "commands": [],
         "upstream": {"state": "offline"},
         "peers": [],
@@ -93,6 +90,25 @@ def status_report(
         "failures": [],
         "alarms": [alarm_json(alarm) for alarm in statistics.alarms if not alarm.acknowledged],
         "trouble": statistics.disk_error,
+    }
+
+
+def _saved_report(savings: PeriodSavings) -> SavedReport:
+    return {
+        "peers": traffic_report(savings.peers),
+        "cache": traffic_report(savings.cache),
+        "deltas": traffic_report(savings.deltas),
+    }
+
+
+def _benefit_report(savings: PeriodSavings) -> BenefitReport:
+    return {
+        "outage_commands": savings.outage_commands,
+        "saved": _saved_report(savings),
+        "background": {
+            "peers": traffic_report(savings.background_peers),
+            "upstream": traffic_report(savings.background_upstream),
+        },
     }
 
 

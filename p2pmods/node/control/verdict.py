@@ -26,6 +26,7 @@ from p2pmods.config.team_patterns import (
 )
 from p2pmods.config.values import Address
 from p2pmods.go.gomod.patterns import Patterns, can_match
+from p2pmods.node.control.outage import is_covered, outage_lines
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -95,7 +96,8 @@ def git_outage_advice(report: StatusReport) -> str:
     if not (go["uses_node"] and go.get("via_git")):
         return ""
     projects = report.get("projects")
-    if projects and projects["replication"] is None:  # The node is stopped, or `replicate` is off.
+    is_idle = projects is not None and projects["replication"] is None  # The node is stopped, or `replicate` is off.
+    if is_idle or report.get("settings", {}).get("module_cache") is False:
         return f"modules that are not in Go's module cache need `{suggest('run -- go ...')}`"
     return f"builds of fetched commits work with plain `go`; everything else needs `{suggest('run -- go ...')}`"
 
@@ -132,7 +134,9 @@ def verdict(report: StatusReport, attention: list[AttentionItem]) -> VerdictRepo
         text = f"p2pmods {state}, but `go` does not use it."
     elif count := len(attention):
         text = f"p2pmods {state}, but {count} {'thing needs' if count == 1 else 'things need'} attention."
+    elif is_covered(report):
+        text = "p2pmods is covering an outage."
     else:
         clients = "clients over HTTPS" if "https" in report else "clients on other machines"
         text = f"p2pmods {state}, and {'`go` uses it' if go['uses_node'] else f'serves {clients}'}."
-    return {"ok": is_used and not attention, "text": text, "attention": attention}
+    return {"ok": is_used and not attention, "text": text, "attention": attention, "outage": outage_lines(report)}

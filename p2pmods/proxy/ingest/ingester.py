@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import is_for_guest
+from p2pmods.base.concurrency.request_context import FetchPurpose, current_context, is_for_guest
 from p2pmods.base.errors import (
     HashMismatch,
     MalformedData,
@@ -57,6 +57,7 @@ from p2pmods.proxy.ingest.fetch_result import FetchResult, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.proxy.ingest.write_behind import result_from
 from p2pmods.store.files.temp import TempFile
+from p2pmods.store.index.unused_files import Origin
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind, SumdbProof
 from p2pmods.store.trust.file_verification import (
     CheckedFile,
@@ -160,6 +161,7 @@ class Ingester:
     async def save_pinned(self, verified: VerifiedFile, content: TempFile | bytes) -> FetchResult:
         """Store the result of `admit_pinned`. Takes ownership of a TempFile."""
         result = result_from(verified, content)
+        self._record_download(result)
         try:
             await trio.to_thread.run_sync(self._store.pinned.save, verified, content)
         except (StoreError, OSError) as error:
@@ -276,6 +278,7 @@ class Ingester:
     async def _commit(self, verified: VerifiedFile, content: Content) -> FetchResult:
         result = await self._write_behind.put(verified, content)
         if not isinstance(content, Path):
+            self._record_download(result)
             return result
         try:
             # The file in the module cache may have changed after it was checked, so compare the stored copy.
@@ -287,6 +290,11 @@ class Ingester:
         except StoreError as error:
             raise Unavailable("cache", str(error)) from error
         raise Unavailable(verified.source.id, "the file changed or could not be linked into the cache")
+
+    def _record_download(self, result: FetchResult) -> None:
+        origin = Origin(result.source, result.size, result.provider, result.delta)
+        in_background = current_context().purpose is FetchPurpose.BACKGROUND
+        self._store.savings.record_download(result.key, origin, in_background=in_background)
 
     def _record_rejection(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
         """Write the rejection to the audit log, and return the error for the caller to raise."""

@@ -327,6 +327,14 @@ class Upstream:
             return UpstreamState.UNKNOWN
         return UpstreamState.UP if 0 <= time.time() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
 
+    def is_source_down(self, path: str) -> bool:
+        """Return whether the proxy or the Git host of module `path` has been tried, and is unreachable."""
+        route = self._privacy.route(path)
+        url = route.upstream[0].url if route.uses_proxies and route.upstream else None
+        if url is None:
+            return path.partition("/")[0] in self.reachability.hosts_in_outage()
+        return self._client.is_in_outage(url) and self.state is UpstreamState.UNREACHABLE
+
     def link(self, path: str) -> LinkEstimate:
         """Return the estimates for the first proxy of module `path`, or the defaults if there are none."""
         route = self._privacy.route(path)

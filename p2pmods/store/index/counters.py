@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import defaultdict
+from datetime import date, timedelta
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.store.types import FileTraffic
@@ -63,6 +64,12 @@ class TrafficCounters:
     def today(self, name: str) -> FileTraffic:
         """Return the count for `name` since midnight, local time."""
         return self._by_day.get((_day(), name), FileTraffic())
+
+    def last_days(self, name: str, days: int) -> FileTraffic:
+        """Return the count for `name` over that many local calendar days, including today."""
+        today = date(*time.localtime()[:3])
+        rows = ((int(f"{today - timedelta(age):%Y%m%d}"), name) for age in range(days))
+        return sum((self._by_day[row] for row in rows if row in self._by_day), FileTraffic())
 
     def total(self) -> Mapping[str, FileTraffic]:
         """Return the counts since the store was created."""

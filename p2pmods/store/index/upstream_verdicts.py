@@ -40,6 +40,15 @@ class Verdicts:
             and 0 <= self._clock() - verdict[1] < self._limits.verdict_ttl
         )
 
+    def has_any(self, upstream: str) -> bool:
+        """Return whether `upstream` is known to have answered. The latest verdict is kept even after it expires."""
+        if any(name == upstream for name, _ in self._unsaved.copy().values()):
+            return True
+        with suppress(StoreError):
+            if self._database.has_table("verdicts"):
+                return bool(self._database.read("SELECT 1 FROM verdicts WHERE upstream = ? LIMIT 1", (upstream,)))
+        return False
+
     def record(self, module: ModuleVersion, upstream: str) -> None:
         """Record that `upstream` allows the zip. The verdict is dropped if too many are waiting to be written."""
         if len(self._unsaved) < self._limits.max_unsaved_verdicts:

@@ -82,6 +82,22 @@ async def test_what_go_has_fetched_reaches_the_module_cache_of_a_teammate(world,
         cache.directory.rename(world.directory / name)
 
 
+async def test_a_teammate_gets_the_credit_only_when_go_unpacks_the_zip(world, cluster, cache):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await fetch_statuses(ann, LIB)
+    await wait_kept(ann, LIB)
+    world.upstream.remove(LIB)
+    bob = await start(cluster, "bob", ann, module_cache=str(cache.directory))
+    await add_project(world, bob, LIB, mode=via_git(cache))
+    savings = bob.node.store.savings
+    await wait_until(lambda: savings.count_if_unpacked(FileKey(LIB, FileKind.ZIP)))
+    assert savings.last_days(1).background_peers.files == 2
+    assert savings.last_days(1).peers.bytes == 0
+    cache.unpacked(LIB).mkdir(parents=True)
+    await wait_until(lambda: savings.last_days(1).peers.bytes == len(world.zips[LIB]))
+
+
 @pytest.mark.parametrize("seed", range(2))
 async def test_exactly_the_undisputed_and_allowed_pins_are_added(world, cluster, cache, settle, seed):
     choices = random.Random(seed)

@@ -30,6 +30,7 @@ from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_t
 from p2pmods.cli.report.rule_reach import local_rule_hints
 from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.report.status_summary import (
+    benefit_texts,
     bucket_text,
     docker_hints,
     docker_rows,
@@ -42,6 +43,7 @@ from p2pmods.cli.report.status_summary import (
     route_texts,
     saved_text,
     summary_lines,
+    verdict_lines,
 )
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -97,7 +99,7 @@ _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it 
 @data_option
 @json_option
 def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
-    """Summarizes the node, Go's settings, your team, today's savings and any problems. --verbose adds the cache, the
+    """Summarizes the node, Go's settings, your team, recent savings and any problems. --verbose adds the cache, the
     traffic, recent `go` commands and failed downloads. The node does not have to be running.
 
     Examples:
@@ -243,14 +245,13 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
         "Cache": _cache_rows(report),
         "Network": _network_rows(report) if report["api"] else _saved_swarm_rows(report),
         "Traffic (all time)": _traffic_rows(report),
-        "Today": [("Saved", saved_text(report))],
+        "Savings": [("Today", saved_text(report)), *labeled("Last 30 days", benefit_texts(report))],
     }
     footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
     footer += docker_hints(report)
     return [
-        report["verdict"]["text"],
-        *hint_lines(advice),
+        *verdict_lines(report, advice),
         *sections(groups),
         *(["", *footer] if footer else []),
         *_command_lines(report.get("commands", [])),

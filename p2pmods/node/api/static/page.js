@@ -1,6 +1,7 @@
 // The dashboard. It is read-only: for anything that changes the node, it shows a command to run.
 // All untrusted text passes through `sanitize` and is inserted only as text nodes.
 
+import { drawBenefit } from "./benefit.js";
 import {
   $, ago, command, count, displayName, duration, el, fill, sanitize, shellQuote, size, table, withCode,
 } from "./format.js";
@@ -139,7 +140,8 @@ function drawState() {
 }
 
 /** Show the verdict with which `p2pmods status` begins. */
-function drawVerdict({ ok, text, attention }) {
+function drawVerdict({ ok, text, attention, outage = [] }) {
+  fill("outage", outage, (lines) => lines.map((line) => el("li", line)));
   fill("verdict", [ok, text], () => el(ok ? "span" : "span.problem", withCode(text)));
   fill("attention", attention.slice(0, MAX_ROWS), (items) =>
     items.map((item) => el("li", withCode(item.text), item.hint ? el("small", withCode(`hint: ${item.hint}`)) : null)),
@@ -148,15 +150,13 @@ function drawVerdict({ ok, text, attention }) {
 
 /** Return the node's verdict, with the advice that `p2pmods status` gives on a machine that is not set up. */
 function verdict() {
-  const { ok, text, attention } = status.verdict;
   if (status.go.uses_node || status.go.set_up || status.https || status.serves_remote) return status.verdict;
-  const commands = status.go.off ? ["on"] : teams().length ? ["team setup"] : ["team create NAME", "join INVITE"];
-  const setup = commands.map((name) => `\`${hint(name)}\``).join(" or ");
+  const setup = hint(teams().length && !status.go.off ? "team setup" : "on");
   const advice = {
     text: "GOPROXY in Go's env file does not begin with this node",
-    hint: `run ${setup} to make \`go\` use it`,
+    hint: `run \`${setup}\` to make \`go\` use it`,
   };
-  return { ok, text, attention: [...attention, advice] };
+  return { ...status.verdict, attention: [...status.verdict.attention, advice] };
 }
 
 /** Return the traffic since the node started, or that of all time if there has been none. */
@@ -246,7 +246,7 @@ function drawSwarms() {
   ]);
   if (status.go.uses_node && status.go.via_git) {
     const cases =
-      status.projects?.replication === null
+      status.projects?.replication === null || !status.settings.module_cache
         ? "modules that are not in Go's module cache need"
         : "builds of fetched commits work with plain `go`; everything else needs";
     const advice = `${cases} \`${hint("run -- go ...")}\``;
@@ -745,6 +745,7 @@ async function refresh() {
     const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
     earliestStatusAt = performance.now() + (performance.now() - measuredAt) * LOAD_DIVISOR;
     nextStatusAt = Math.max(earliestStatusAt, performance.now() + interval);
+    drawBenefit(status.last_30_days);
     drawMembers();
     drawSummary();
     drawGuests();

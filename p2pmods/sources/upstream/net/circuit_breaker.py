@@ -130,6 +130,10 @@ class HostReachability:
         """Whether any host or route is in an outage."""
         return bool(self._outages)
 
+    def hosts_in_outage(self) -> list[str]:
+        """Return the names of the hosts that are in an outage on any port or route."""
+        return sorted(set(map(_host_name, self._outages)))
+
     @property
     def is_untried(self) -> bool:
         """Whether no upstream host has been contacted yet."""

@@ -50,7 +50,7 @@ EVE = {
 def running(**changes: Any) -> Any:
     """Return the status of a node that is in the public swarm and a team, with only the keys of an older node."""
     report: Any = status_report(StoreStatistics(), 0, None)
-    del report["all_peers"], report["saved_today"]
+    del report["all_peers"], report["saved_today"], report["last_30_days"]
     report |= {"api": API, "node_id": "n", "upstream": {"state": "online"}, "mesh": MESH, "peers": [EVE]}
     report |= {"swarms": [PUBLIC, OFFICE], "go": {"set_up": True, "uses_node": True, "strict": True}, **changes}
     return report | {"verdict": verdict(report, attention(find_problems(report)))}
@@ -274,3 +274,71 @@ def test_fetched_commits_are_not_promised_if_nothing_fills_the_module_cache(tmp_
     text = "\n".join(summary(running(go=go_status(tmp_path, settings, running()), projects=projects)))
     assert "run -- go" in text
     assert "fetched commits" not in text
+
+
+def test_fetched_commits_are_not_promised_if_the_module_cache_is_off() -> None:
+    go = {**running()["go"], "via_git": "corp.example"}
+    assert "fetched commits" not in "\n".join(summary(running(go=go, settings={"module_cache": False})))
+
+
+DOWN = {"state": "offline", "unreachable": ["proxy.example"], "has_worked": True}
+FAILING = {"clock_error": None, "captive": False, "failing": [{"host": "proxy.example:443", "reason": "timeout"}]}
+
+
+def projects_of(ready: list[str], unready: list[str]) -> dict[str, Any]:
+    counts = {"count": len(ready + unready), "ready": len(ready), "announced": 0, "partial": 0, "single": 0}
+    return counts | {
+        "min_copies": None,
+        "replication": None,
+        "ready_directories": ready,
+        "unready_directories": unready,
+    }
+
+
+def in_outage(**changes: Any) -> Any:
+    projects = projects_of(["/src/web", "/a/api", "/b/api"], [])
+    return running(**{"upstream": DOWN, "health": FAILING, "projects": projects, **changes})
+
+
+def test_a_covered_outage_says_what_is_down_and_what_still_builds() -> None:
+    old = {"at": time.time(), "name": "example.com/a/@v/list", "version": "v1.0.0", "reason": "timeout"}
+    report = in_outage(old_answers=[old], swarms=[{**OFFICE, "members": 0}])
+    assert report["verdict"]["ok"]
+    assert summary(report)[:4] == [
+        "p2pmods is covering an outage.",
+        "Unreachable: proxy.example",
+        "Can still build: web, /a/api, /b/api",
+        "May be out of date: example.com/a@latest (v1.0.0)",
+    ]
+    assert "Not ready: cli" in summary(in_outage(projects=projects_of(["/web"], ["/cli"])))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"upstream": {**DOWN, "has_worked": False}},
+        {"upstream": {"state": "offline"}},
+        {"projects": projects_of([], [])},
+        {"projects": projects_of(["/web"], ["/cli"])},
+        {"health": {**FAILING, "captive": True}},
+        {"health": {**FAILING, "failing": [{"host": "h", "reason": "r", "code": "certificate-untrusted"}]}},
+        {"failures": [{"at": float("inf"), "name": "example.com/a"}]},
+        {"swarms": [{**OFFICE, "is_secret_stale": True}]},
+    ],
+)
+def test_any_other_outage_needs_attention(changes: dict[str, Any]) -> None:
+    lines = summary(in_outage(**changes))
+    assert lines[0].endswith("attention.")
+    assert ("HTTPS_PROXY" in "\n".join(lines)) == ("upstream" in changes)
+
+
+def test_the_last_30_days_show_the_cost_beside_the_benefit() -> None:
+    some = {"files": 1, "bytes": 20 * 10**6}
+    benefit = {"saved": {"peers": some, "cache": some}, "background": {"peers": NO_TRAFFIC, "upstream": some}}
+    assert [
+        squeezed(line).strip() for line in summary(running(last_30_days={**benefit, "outage_commands": 3}))[-3:]
+    ] == [
+        "Last 30 days 3 commands got their modules while the source was down",
+        "40 MB did not cross the uplink (20 MB from peers, 20 MB from the cache)",
+        "20 MB downloaded in the background (from upstream)",
+    ]

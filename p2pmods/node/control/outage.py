@@ -1,0 +1,84 @@
+"""Decides from a status report whether the node is covering an outage, and describes the outage.
+
+An older node does not report the necessary facts, so its outages never count as covered.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.base.errors import printable
+from p2pmods.base.problems import Code
+
+if TYPE_CHECKING:
+    from p2pmods.base.reports.status import FailureReport, OldAnswerReport, StatusReport
+
+RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
+OLD_ANSWER_AGE: Final = 3600.0  # Seconds for which an old answer to a version query does.
+MAX_NAMES: Final = 5  # hosts or projects on one line
+_OWN_POLICIES: Final = ("cooldown", "denied", "removed")
+_CERTIFICATE_CODES: Final = (Code.CERTIFICATE_DATES, Code.CERTIFICATE_UNTRUSTED)
+
+
+def recent_failures(report: StatusReport) -> list[FailureReport]:
+    return [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]
+
+
+def failed_downloads(report: StatusReport) -> list[FailureReport]:
+    """Return the recent failures. A request that the rules or the cooldown refused only shows that they work."""
+    return [entry for entry in recent_failures(report) if entry.get("policy") not in _OWN_POLICIES]
+
+
+def recent_old_answers(report: StatusReport) -> list[OldAnswerReport]:
+    return [entry for entry in report.get("old_answers", []) if time.time() - entry["at"] < OLD_ANSWER_AGE]
+
+
+def old_answer_text(answer: OldAnswerReport) -> str:
+    query = answer["name"].replace("/@v/list", "@latest")
+    return f"{query} ({answer['version']})"
+
+
+def is_covered(report: StatusReport) -> bool:
+    """Return whether there is an outage that the user cannot fix, and that affects no project or download."""
+    health, projects = report.get("health"), report.get("projects")
+    if not (_unreachable_hosts(report) and report["upstream"].get("has_worked") and health and projects):
+        return False
+    if health["captive"] or any(host.get("code") in _CERTIFICATE_CODES for host in health["failing"]):
+        return False
+    return report["go"]["uses_node"] and 0 < projects["ready"] == projects["count"] and not failed_downloads(report)
+
+
+def outage_lines(report: StatusReport) -> list[str]:
+    """Say what is down and which projects still build, or return nothing if there is no outage."""
+    hosts = _unreachable_hosts(report)
+    if not hosts:
+        return []
+    lists = {"Unreachable": hosts}
+    if report["go"]["uses_node"] and (projects := report.get("projects")):
+        ready, unready = projects.get("ready_directories", []), projects.get("unready_directories", [])
+        names = _project_names(ready + unready)
+        lists["Can still build"] = [names[directory] for directory in ready]
+        lists["Not ready"] = [names[directory] for directory in unready]
+    if is_covered(report):  # Otherwise they have a warning.
+        lists["May be out of date"] = [old_answer_text(answer) for answer in reversed(recent_old_answers(report))]
+    return [f"{label}: {_abridged(items)}" for label, items in lists.items() if items]
+
+
+def _unreachable_hosts(report: StatusReport) -> list[str]:
+    upstream = report["upstream"]
+    return upstream.get("unreachable", []) if upstream["state"] == "offline" else []
+
+
+def _project_names(directories: list[str]) -> dict[str, str]:
+    """Map each directory to its last element, or to itself if that would be ambiguous."""
+    names = {directory: PurePath(directory).name for directory in directories}
+    counts = Counter(names.values())
+    return {directory: name if name and counts[name] == 1 else directory for directory, name in names.items()}
+
+
+def _abridged(names: list[str]) -> str:
+    shown = ", ".join(map(printable, names[:MAX_NAMES]))
+    return f"{shown} and {len(names) - MAX_NAMES:,} more" if len(names) > MAX_NAMES else shown
