@@ -563,6 +563,23 @@ async def test_lease_is_held_until_a_delayed_proof(pair: HostilePair, monkeypatc
     assert release.holding is not None
 
 
+@pytest.fixture
+def one_deferred_zip(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pmods.proxy.fetch.peers.client.MAX_DEFERRED_IN_MEMORY", 1)
+
+
+async def test_zips_beyond_the_limit_are_proven_during_a_burst(one_deferred_zip, pair, monkeypatch) -> None:
+    monkeypatch.setattr(Foreground, "is_burst", True)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
+    monkeypatch.setattr(Prover, "wait_idle", lambda _self: trio.sleep_forever())
+    next_version = versions_at(pair.ann.node.node_id, pair.eve.node_id)
+    modules = [pair.world.publish(next_version()) for _ in range(3)]
+    for module in modules:
+        assert (await pair.ann.file(module, "zip")).status_code == 200
+    await wait_until(lambda: pair.eve.count(Release) == 2)
+    assert pair.world.request_count(f"/lookup/{modules[0].path}") == 2
+
+
 # Floods
 
 

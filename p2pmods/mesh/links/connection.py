@@ -255,9 +255,13 @@ class Link:
 
     def notify(self, message: bytes) -> None:
         """Send a notice, or drop it if the link is not usable."""
+        self.queue_notice(message)
+        self.flush()
+
+    def queue_notice(self, message: bytes) -> None:
+        """Like `notify`, but leave the sending to the next `flush`."""
         if self.is_usable:
             self.mux.notify(message)
-            self.flush()
 
     # Requests from the peer
 

@@ -278,8 +278,11 @@ class Links:
             )
         except PeerError:
             return
-        link.notify(data)
-        await trio.lowlevel.checkpoint()
+        link.queue_notice(data)
+        try:
+            await trio.lowlevel.checkpoint()  # The notices of other tasks then share one write.
+        finally:
+            link.flush()
 
     def notify_nowait(self, node_id: str, message: object) -> None:
         """Send a notice over the existing link to this node. Drop it if there is no link."""

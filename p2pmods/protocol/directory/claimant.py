@@ -166,7 +166,8 @@ class OwnedLease:
         """Return a renewal for each home if one is due."""
         if self.is_over or now < self._renew_at:
             return []
-        self._renew_at = now + RENEW_INTERVAL
+        # All of a node's leases are renewed together, because a large build holds hundreds of them.
+        self._renew_at = (now // RENEW_INTERVAL + 1) * RENEW_INTERVAL
         renew = Renew(self.key, self.terms, self._received, now < self._limited_until, self._record)
         return [Tell(home, renew) for home in self.homes()]
 
