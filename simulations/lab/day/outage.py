@@ -19,10 +19,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from simulations.lab.day.benefit import BASELINE, NEW, OWN, Benefit, reported_counts
 from simulations.lab.day.company import Via, is_for_other_proxy, mentions_private
 from simulations.lab.day.laptop import under_run
 from simulations.lab.day.results import PRIVACY, Result
 from simulations.lab.day.site import Place
+from simulations.lab.day.twin import KEPT_CACHE, keep_downloads
 from simulations.lab.day.work import Command
 
 if TYPE_CHECKING:
@@ -47,6 +49,7 @@ ADVICE: Final = "`status` recommends `run`"
 _MODULE_CACHE: Final = "go/pkg/mod"  # In the home directory.
 _REPORTED_CACHE: Final = "reported-modules"  # A copy of it from the moment of the reports, which no node adds to.
 _COMMANDS_PER_JOB: Final = 10  # Starting a job costs as much CPU time as this many commands.
+_COUNTING_DELAY: Final = 2.0  # Seconds within which a node counts a command that has exited.
 _TIMED_OUT: Final = 124  # The exit status of `timeout`.
 _ADVICE: Final = re.compile(r"fetched commits.*p2pmods run\b")
 _PROJECT_ROW: Final = re.compile(r"^(/\S+) {2,}(\S.*?) {2,}([0-9]*)", re.MULTILINE)
@@ -68,6 +71,7 @@ class Outage:
 
     def __init__(self, site: Site, day: Workday) -> None:
         self.results: list[Result] = []
+        self.benefit = Benefit()
         self._site = site
         self._day = day
         self._claims: list[Claim] = []
@@ -110,10 +114,32 @@ class Outage:
                 subprocess.run(["cp", "-a", member.directory, _saved_disk(member)], check=True)
 
     def repeat_on_members(self, attempts: Sequence[tuple[Workstation, Run]]) -> None:
+        before = reported_counts(self._site.online())
         for member, run in attempts:
             check = self._check_of(member, run.command)
-            attempt = partial(self._attempt_without_cache, member, run.command)
+            attempt = partial(self._attempt_without_cache, member, run.command, self.benefit)
             self._measure(check, run.command.kind, member, _describe(run), attempt)
+        time.sleep(_COUNTING_DELAY)
+        self.benefit.reported.update(reported_counts(self._site.online()) - before)
+
+    def repeat_on_twin(self, runs: Sequence[Run]) -> None:
+        """Run the commands with `go` alone, which has every file that the twin has downloaded in the day.
+
+        Published modules are left out, because a team without p2pmods has none.
+        """
+        twin = self._site.twin
+        twin.host.run("ip", "link", "set", "eth0", "down")  # It then fails at once instead of waiting.
+        keep_downloads(twin)
+        own = {(pair.line, pair.before.get("go.mod")) for it in self._day.comparisons for pair in it.pairs}
+        for run in runs:
+            command = run.command
+            if not self._day.needs_published(command):
+                go_mod = command.source / "go.mod"
+                is_own = (command.line, go_mod.read_text() if go_mod.exists() else None) in own
+                failure = _attempt(twin, command, twin.directory / KEPT_CACHE)
+                self.benefit.baseline.append(
+                    Result(BASELINE, OWN if is_own else NEW, twin.name, _describe(run), failure)
+                )
 
     def repeat_in_ci(self, runs: Sequence[Run]) -> None:
         """Run the commands in new jobs, each of which starts with an empty data directory."""
@@ -195,10 +221,10 @@ class Outage:
             return ON_MEMBER
         return WITH_RUN if _needs_private_modules(command) else PUBLIC_ON_GIT
 
-    def _attempt_without_cache(self, member: Workstation, command: Command) -> str:
+    def _attempt_without_cache(self, member: Workstation, command: Command, benefit: Benefit | None = None) -> str:
         if self._check_of(member, command) == WITH_RUN:
             command = replace(command, line=under_run(command.line))
-        return _attempt(member, command)
+        return _attempt(member, command, benefit=benefit)
 
     def _measure(self, check: str, kind: str, member: Workstation, subject: str, attempt: Callable[[], str]) -> None:
         start, cpu = time.monotonic(), self._cpu()
@@ -223,9 +249,11 @@ def _attempt_in_clone(member: Workstation, clone: Path, line: str) -> str:
     return f"exit status {done.returncode}\n{done.stdout.strip()[-600:]}" if done.returncode else ""
 
 
-def _attempt(member: Workstation, command: Command, cache: Path | None = None) -> str:
+def _attempt(member: Workstation, command: Command, cache: Path | None = None, benefit: Benefit | None = None) -> str:
     line, directory = _prepare(member, command, cache)
     member.shell(line, directory)
+    if benefit is not None:
+        benefit.observe(directory / "modules")
     return _failure(directory)
 
 

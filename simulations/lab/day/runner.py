@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT
+from simulations.lab.day.benefit import Benefit, describe_benefits
 from simulations.lab.day.company import Conventions, Via
 from simulations.lab.day.fetched_commits import choose_authors, share_commit
 from simulations.lab.day.mishaps import Mishap, Mishaps, random_mishaps
@@ -84,6 +85,7 @@ class Day:
     history: list[str] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
     comparisons: list[Comparison] = field(default_factory=list)
+    benefit: Benefit = field(default_factory=Benefit)
 
     @property
     def failures(self) -> list[Result]:
@@ -134,7 +136,8 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
             outage.check_privacy()
         except BenchFailed as error:
             outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
-    return Day(seed, plan.has_older, day.history, [*judge(day.comparisons), *outage.results], day.comparisons)
+    results = [*judge(day.comparisons), *outage.results]
+    return Day(seed, plan.has_older, day.history, results, day.comparisons, outage.benefit)
 
 
 def _on_git_route(plan: Plan, seed: int) -> list[str]:
@@ -210,6 +213,7 @@ def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: rando
     outage.repeat_on_members(rng.sample(attempts, len(attempts)))
     outage.check_advice()
     outage.repeat_in_ci(rng.sample(runs, len(runs)))
+    outage.repeat_on_twin(runs)
 
     outage.isolate_saved_disks()
     outage.check_claims()
@@ -286,6 +290,7 @@ def summary(days: Sequence[Day]) -> str:
     ]
     if not first:
         return "\n".join(lines)
+    lines += describe_benefits([day.benefit for day in days])
     for name, waits, target in (("first", [*first.values()], FIRST_WAIT_TARGET), ("later", later, LATER_WAIT_TARGET)):
         lines.append(
             f"the members' {name} commands waited at most {max(waits, default=0):.1f} s;"

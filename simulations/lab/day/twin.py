@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from simulations.lab.day.trouble import Trouble
     from simulations.lab.workstation import Workstation
 
+KEPT_CACHE: Final = "kept-modules"  # In the twin's home directory. It is a module cache that is never cleaned.
 _COMMAND_TIMEOUT: Final = 240
 _INTERRUPT_TIMEOUT: Final = 20  # Seconds after which a user gives up on a host that keeps dropping packets.
 _REACTION_TIME: Final = 2  # Seconds for which a user watches a stalled download.
@@ -133,6 +134,8 @@ class Comparison:
 def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour: Detour | None) -> Comparison:
     """Start all jobs at once on both machines. The twin gets a new copy of each directory, and takes no detour."""
     member, twin = site.twinned, site.twin
+    if any("clean -modcache" in job.line for job in jobs):
+        keep_downloads(twin)
     copies = [twin.directory / job.directory.relative_to(member.directory) for job in jobs]
     for job, copy in zip(jobs, copies, strict=True):
         shutil.rmtree(copy, ignore_errors=True)
@@ -166,6 +169,13 @@ def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour
         site.via[member],
         detour,
     )
+
+
+def keep_downloads(twin: Workstation) -> None:
+    """Add the downloads in the twin's module cache to KEPT_CACHE."""
+    downloads = twin.directory / "go/pkg/mod/cache/download"
+    if downloads.exists():
+        shutil.copytree(downloads, twin.directory / KEPT_CACHE / "cache/download", dirs_exist_ok=True)
 
 
 def restore_module_files(directory: Path, files: Mapping[str, str]) -> None:

@@ -264,6 +264,10 @@ class Workday:
         line = f"go mod download {package.path}@{VERSIONS[0]}"
         self._record(member, self._directory(member, "empty"), "published", line)
 
+    def needs_published(self, command: Command) -> bool:
+        packages = [package for _, package in self._published]
+        return command.kind == "published" or bool(_imports_among(packages, command.source))
+
     def clean(self, member: Workstation) -> None:
         for cache in self._rng.sample(["go", "p2pmods"], self._rng.randint(1, 2)):
             if cache == "go":

@@ -82,6 +82,8 @@ def test_commands_of_a_working_day_work_during_an_outage_on_both_routes(tmp_path
         assert len(authors) == len(Via)
     assert count_cases(day.comparisons).keys() == set(Case)
     assert not any(result.exception for result in day.results)
+    assert {bool(result.failure) for result in day.benefit.baseline} == {True, False}
+    assert all(day.benefit.reported.values())
 
 
 @pytest.mark.waits
