@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from contextvars import ContextVar
 from typing import Final
 
+# A command or other code inside a sentence. No line break may be inserted into it.
+CODE_SPAN: Final = re.compile(r"(?<!\w)`[^`\s][^`]*`(?!\w)")
+_SHELL_WORD: Final = re.compile(r"""(?P<quoted>(?:'[^']*'|"[^"]*")+)(?!\S)|\S+""")
 _NODE_SELECTOR: Final[ContextVar[tuple[str, str]]] = ContextVar("node_selector", default=("", ""))
 
 
 def suggest(command: str) -> str:
-    """Return `p2pmods COMMAND`, ready to paste into a shell, with the option that selects this node if needed."""
+    """Return `p2pmods COMMAND`, ready to paste into a shell, with the option that selects this node if needed.
+
+    Each word is quoted unless it already is. Pass a value that may contain spaces through `quoted` first.
+    """
+    command = _SHELL_WORD.sub(lambda word: word["quoted"] or quoted(word[0]), command)
     before, after = _NODE_SELECTOR.get()
     arguments, dashes, passthrough = command.partition(" -- ")
     return f"{before}p2pmods {arguments}{after}{dashes}{passthrough}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from p2pmods.base.errors import UsageError, printable
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import CODE_SPAN, suggest
 from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.cli.options import SettingOption, pop_settings, setting_options
 
@@ -36,6 +37,32 @@ _WITH_RUNNING_NODE: Final = {
 }
 ALL_COMMANDS: Final = "p2pmods.all_commands"  # The key in `Context.meta` that `help --all` sets.
 _EXAMPLES: Final = "Examples:\n"
+_BREAKS: Final = " -"  # click may end a line at these characters.
+_MASKS: Final = "\ue000\ue001"  # private-use characters that stand in for them
+
+
+class _HelpFormatter(click.HelpFormatter):
+    """A formatter that keeps each command in backticks on one line."""
+
+    def write_text(self, text: str) -> None:
+        super().write_text(_mask_commands(text))
+
+    def write_dl(self, rows: Iterable[tuple[str, str]], col_max: int = 30, col_spacing: int = 2) -> None:
+        super().write_dl([(term, _mask_commands(text)) for term, text in rows], col_max, col_spacing)
+
+    def getvalue(self) -> str:
+        # click splits even a single word if it is wider than its column.
+        text = CODE_SPAN.sub(lambda span: re.sub(r"\n *", "", span[0]), super().getvalue())
+        return text.translate(str.maketrans(_MASKS, _BREAKS))
+
+
+def _mask_commands(text: str) -> str:
+    masks = str.maketrans(_BREAKS, _MASKS)
+    return CODE_SPAN.sub(lambda span: " ".join(span[0].split()).translate(masks), text)
+
+
+class _Context(click.Context):
+    formatter_class = _HelpFormatter
 
 
 class DocumentedCommand(click.Command):
@@ -43,6 +70,8 @@ class DocumentedCommand(click.Command):
 
     It may accept the node flags (see `with_settings`). Only `up` lists them; the others refer to its help.
     """
+
+    context_class = _Context
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.problems import Problem
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.linux_links import Link, read_links
 
@@ -126,10 +126,10 @@ def build_advice(url: str) -> str:
     advice = "add `ARG GOPROXY` to your Dockerfile, and build with"
     if is_ufw_enabled():
         return (
-            f"{advice} `docker build --network host --build-arg GOPROXY={url} .`; that passes ufw, but lets the "
+            f"{advice} `docker build --network host --build-arg GOPROXY={quoted(url)} .`; that passes ufw, but lets the "
             f"build reach this machine's local ports and private modules (`{suggest('doctor')}` has an alternative)"
         )
-    return f"{advice} `docker build --build-arg GOPROXY={url} .`"
+    return f"{advice} `docker build --build-arg GOPROXY={quoted(url)} .`"
 
 
 def docker_build_hint(config: Config) -> str | None:

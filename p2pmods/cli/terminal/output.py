@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from p2pmods.base.errors import UsageError, UserError, printable_problem
 from p2pmods.base.problems import Problem
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import CODE_SPAN, suggest
 from p2pmods.base.util.redact import redact_urls
 
 if TYPE_CHECKING:
@@ -38,6 +38,11 @@ class FailureLine(str):
 def echo(text: str = "") -> None:
     """Print a line on stdout."""
     print(render(text, sys.stdout))
+
+
+def echo_command(line: str) -> None:
+    """Print a line with a command that is not in backticks. Only the terminal wraps it, so it can be copied."""
+    print(redact_urls(line), flush=True)
 
 
 def echo_err(text: str) -> None:
@@ -137,21 +142,23 @@ def terminal_width(stream: TextIO) -> int | None:
 
 
 def wrapped(line: str, width: int) -> list[str]:
-    """Wrap `line` to `width` characters. Longer words stay whole, so that they can be copied.
+    """Wrap `line` to `width` characters. Words and commands in backticks stay whole, so that they can be copied.
 
     In a table row, continuation lines are indented to the last column that leaves at least a third of the width.
     """
-    starts = [gap.end() for gap in _GAP.finditer(line) if gap.end() <= width * 2 // 3]
+    masked = CODE_SPAN.sub(lambda span: "_" * len(span[0]), line)  # It has spaces only where the line may break.
+    starts = [gap.end() for gap in _GAP.finditer(masked) if gap.end() <= width * 2 // 3]
     margin = starts[-1] if starts else len(line) - len(line.lstrip()) + 2
     pieces = []
     while len(line) > width:
-        end = line.rfind(" ", margin + 1, width + 1)
+        end = masked.rfind(" ", margin + 1, width + 1)
         if end < 0:
-            end = line.find(" ", max(width, margin + 1))
+            end = masked.find(" ", max(width, margin + 1))
         if end < 0:
             break
         pieces.append(line[:end].rstrip())
         line = " " * margin + line[end:].lstrip()
+        masked = " " * margin + masked[end:].lstrip()
     return [*pieces, line]
 
 

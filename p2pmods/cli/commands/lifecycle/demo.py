@@ -10,7 +10,7 @@ from p2pmods.base.suggested_commands import quoted
 from p2pmods.base.system.programs import look_path
 from p2pmods.cli.signals import interrupted_status, was_signaled
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.cli.terminal.output import echo
+from p2pmods.cli.terminal.output import echo, echo_command
 from p2pmods.go.gocmd.run_go import find_go
 
 
@@ -33,8 +33,8 @@ def demo() -> int:
     echo("")
     program = invocation(sys.argv[0])
     echo("Next steps:")
-    echo(f"  Build a Go project through p2pmods:      {program} run -- go build ./...")
-    echo(f"  Share modules with your team:            {program} team create NAME")
+    echo_command(f"  Build a Go project through p2pmods:      {program} run -- go build ./...")
+    echo_command(f"  Share modules with your team:            {program} team create NAME")
     return 0
 
 

@@ -43,7 +43,7 @@ from p2pmods.cli.installer.service.lingering import planned_step
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import Flags, json_option, with_settings
-from p2pmods.cli.terminal.output import echo, echo_json, print_messages, print_rows
+from p2pmods.cli.terminal.output import echo, echo_command, echo_json, print_messages, print_rows, table
 from p2pmods.config.setup_record import FILE_NAME, PrivateVia, SetupRecord, read_setup_record
 from p2pmods.config.team_patterns import split_patterns, subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
@@ -101,10 +101,15 @@ def _use_node(flags: Mapping[str, object], goal: Goal) -> None:
         echo("The `go` command is already set up to use p2pmods.")
         rows = [("GOPROXY", new)]
     manual = manual_undo_command(change, config)
-    print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
+    _print_commands([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
     echo()
     print_messages([*sharing_lines(config), *node_lines(config, change.record), *describe_private_edits(change)])
     print_messages(setup_warnings(outcome.done))
+
+
+def _print_commands(rows: list[tuple[str, str]]) -> None:
+    for line in table(rows, indent="  "):
+        echo_command(line)
 
 
 def setup_warnings(done: Difference) -> Iterator[str]:
@@ -244,7 +249,7 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     edits = [replace(edit, value=written) if edit.stage is Stage.PROXY else edit for edit in change.edits]
     commands = [redacted_command(edit, config) for edit in edits] or ["none (already set up)"]
     echo("This is a preview. Nothing was changed.")
-    print_rows(
+    _print_commands(
         [
             ("Current GOPROXY", redacted_value(state.goproxy, config)),
             *(("Command", command) for command in commands),

@@ -18,7 +18,7 @@ from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.cli.options import complete_files, json_option, with_settings
-from p2pmods.cli.terminal.output import echo, echo_json, warn
+from p2pmods.cli.terminal.output import echo, echo_command, echo_json, warn
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.go.gomod.h1 import hash_go_mod
@@ -94,7 +94,7 @@ def _print_result(report: PublishReport) -> None:
         echo(f"Teammates in {swarms} can download it while this node is running:")
     else:
         echo("You can use it on this machine:")
-    echo(f"  {suggest(f'run -- go get {name}')}")
+    echo_command(f"  {suggest(f'run -- go get {name}')}")
     if not report["public"] and report["swarms"]:
         echo(f"hint: keep the node running with `{suggest('start')}`")
     elif not report["public"]:

@@ -16,7 +16,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.commands.sharing.share_prefetch import prefetch, rehearsed_toolchains
 from p2pmods.cli.options import with_default, with_settings
-from p2pmods.cli.terminal.output import echo, plural, size, table
+from p2pmods.cli.terminal.output import echo, echo_command, plural, size, table
 from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 
@@ -82,7 +82,8 @@ def share(flags: Mapping[str, object], wanted: Sequence[str], systems: str, addr
 def _print_address(news: str, report: ShareReport) -> None:
     url, *others = report["urls"]
     echo(f"{news} Students open this page and copy one line from it:\n\n  {url}\n")
-    echo(f"The line for Linux and macOS is:\n\n    {posix_line(url)}\n")
+    echo("The line for Linux and macOS is:\n")
+    echo_command(f"    {posix_line(url)}\n")
     for other in others:
         echo(f"Address on another network interface: {other}")
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import printable
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.go.gomod.patterns import PathMatcher, Patterns
 from p2pmods.sources.upstream.errors import (
     AccessDenied,
@@ -101,7 +101,7 @@ class InternalHostGuard:
                 f"to let git use your credentials, build with `{suggest('run -- go ...')}` or enable vcs_credentials"
             )
         patterns = ",".join(filter(None, [patterns, "/".join(path.split("/")[:2])]))
-        return f"if the repository is private, run `go env -w GOPRIVATE={patterns}`"
+        return f"if the repository is private, run `go env -w GOPRIVATE={quoted(patterns)}`"
 
     async def _check_host(self, scheme: str, host: str) -> None:
         _refuse_internal(host, [host])
